@@ -77,7 +77,19 @@ ALLOWED: dict[str, set[str]] = {
     "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
     # `vaultdb txn` reads JSON with the parser of POST /txn.
     "cli.data.txn_json": {"cli", "client", "kv.commands", "api.http.operations.transactions", *BASE},
-    "testing": {"api", "storage", "kv", "wire", "client", "Client", "config", "net.tokens", "runtime.clock", *BASE},
+    "testing": {
+        "api",
+        "storage",
+        "kv",
+        "wire",
+        "client",
+        "Client",
+        "config",
+        "net.tokens",
+        "runtime.clock",
+        "runtime.slices",
+        *BASE,
+    },
 }
 """The parts of `vaultdb` that each part may import, besides itself. A module belongs to the longest matching name."""
 

@@ -216,6 +216,9 @@ DNS_NAMES_MAX = 256
 """The number of host names whose addresses a process caches."""
 DNS_LOOKUPS_MAX = 16
 """The number of concurrent DNS lookups. Each takes a thread."""
+STEP_ROWS = 100
+STEP_BYTES = 64 * KIB
+"""The most records and bytes that long work in storage reads between two checks of its time slice."""
 DRAIN_MESSAGES_MAX = 512
 """The number of messages that an event loop reads from one socket before it processes them."""
 

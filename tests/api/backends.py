@@ -38,8 +38,8 @@ class _Storage(InMemoryStorage):
 
     def advance(self) -> None:
         self._reads.advance(0)
-        while self._reads.busy:
-            self._reads.advance(0)
+        while self._scheduler.busy:
+            self._scheduler.run_slice()
 
 
 class Backends:

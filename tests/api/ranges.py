@@ -20,6 +20,7 @@ from tests.api.conversation import MemoryConnection, SlowTransport, turns
 from tests.api.frontends import Reply, handler_of
 from tests.api.links import ME, SETTINGS, ScriptedLink
 from tests.processes import PATIENCE_S
+from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.config import StorageSettings
@@ -62,7 +63,7 @@ class StorageLink(AnsweringLink):
     @cached_property
     def real(self) -> InMemoryStorage:
         patch = self._resources.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(scans, "_SLICE_KEYS_MAX", PAGE_ROWS)
+        patch.setattr(limits, "STEP_ROWS", PAGE_ROWS)
         patch.setattr(scans, "_FILTER_NS", 0)
         real = InMemoryStorage(asyncio.get_running_loop(), StorageSettings(), clock=lambda: 0)
         real.link.deliver = self.send_bytes

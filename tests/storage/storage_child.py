@@ -10,11 +10,11 @@ from vaultdb.errors import Fatal
 from vaultdb.runtime import logs
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.storage import process
-from vaultdb.storage.apply import applier, results
+from vaultdb.storage.apply import results
 
 
 def main() -> int:
-    applier.monotonic_ns = lambda: 1  # A stall must not split the results of one message.
+    process._BATCH_NS = 1 << 62  # A stall must not split the results of one message.
     results.BUFFER_MS = 120_000  # A stall must not expire the results that wait for the api.
     node = config.load(sys.argv[1], environment={}).node(0)
     supervision = SupervisorLink(os.open(os.devnull, os.O_WRONLY), os.getppid())

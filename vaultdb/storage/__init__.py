@@ -9,5 +9,5 @@ Start with `process`, the main loop. Each package imports only those listed abov
     reads/        dispatches the api's requests: reads, scans, polls for changes, history queries
     snapshots/    creates, installs and inspects checkpoints of the database
 
-`counters` holds the statistics that several of them update.
+`counters` holds the statistics that several of them update. `background` runs the work that sets its own pace.
 """

@@ -8,6 +8,8 @@ Reads: the api sends those that it cannot answer from the cache. `_serve_request
 which answers from the cache and RocksDB as soon as the requested index is applied. Results are sent after the write, so
 a read that follows a result sees it.
 
+Long reads and background work are jobs (runtime/slices.py), which get one slice at the end of each iteration.
+
 A crash loses RocksDB's unflushed writes. The process then starts at an older, consistent position, reports it in
 SUBSCRIBE, and receives the rest again.
 
@@ -36,10 +38,12 @@ from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
+from vaultdb.runtime.slices import QUOTA_NS, Scheduler, Slice
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import ResultSender
 from vaultdb.storage.apply.throttle import WriteThrottle
+from vaultdb.storage.background import BackgroundWork
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
@@ -63,6 +67,10 @@ _IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
 _POLL_MS = 10
 """How often the main loop checks whether a background thread has finished flushing or hashing a checkpoint, or whether
 the api process has reconnected.
+"""
+_BATCH_NS = 4 * QUOTA_NS
+"""The time for applying one batch of entries. It is longer than other slices, because each write has a fixed cost. If
+serving requests took even longer, the batch gets as much time, so that reads cannot starve writes.
 """
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
 _REPORT_INTERVAL_NS = 100 * NS_PER_MS
@@ -176,7 +184,21 @@ class StorageProcess:
         self._compaction = FullCompaction(engine, self._flusher, self._disk_space)
         self._scrubber = Scrubber(engine, settings.scrub_bytes_per_s, self._disk_space, monotonic_ns())
         self._state_hashes = StateHasher(engine, enabled=settings.scrub_bytes_per_s > 0)
-        self._retention_worker = RetentionWorker(engine, self._disk_space.has_free_space)
+        self._retention_worker = RetentionWorker(
+            engine, self._disk_space.has_free_space, would_stall=lambda: engine.would_stall_writes
+        )
+        self._scheduler = Scheduler()
+        self._background = BackgroundWork(
+            self._scheduler,
+            {
+                "full compaction": self._compaction,
+                "scrub": self._scrubber,
+                "hourly state hash": self._state_hashes,
+                "retention": self._retention_worker,
+            },
+        )
+        self._serving_ns = 0
+        """How long the latest requests from the api took to serve."""
         self._instance_id = int.from_bytes(os.urandom(8), "big") >> 1
         self._arrived_ns = self._iteration_ns = monotonic_ns()
         """`_arrived_ns` is the earliest time at which the messages now being handled may have arrived. `_iteration_ns`
@@ -193,6 +215,7 @@ class StorageProcess:
             engine=engine,
             counters=self._counters,
             reply=self._reply,
+            scheduler=self._scheduler,
             first_view=1 + int.from_bytes(os.urandom(7), "big"),
             pinned_bytes_max=_PINNED_MEMTABLES_MAX * settings.memtable_bytes,
             has_free_space=self._disk_space.has_free_space,
@@ -248,20 +271,19 @@ class StorageProcess:
         if self._router in ready:
             self._serve_requests()
         self._reads.advance(now_ns)
-        LOOP_TIMER.enter("background jobs")
+        LOOP_TIMER.enter("checkpoints")
         self._checkpoints.advance()
-        self._compaction.advance(now_ns)
-        self._scrubber.advance(monotonic_ns())
-        self._state_hashes.advance(monotonic_ns())
-        self._retention_worker.advance(monotonic_ns())
+        self._scheduler.run_slice()
         LOOP_TIMER.finish()
 
     def _wait(self) -> set[Socket | int]:
         """Wait until there is work, and return the sockets that have messages."""
-        background_ns = min(self._scrubber.next_ns, self._state_hashes.next_ns, self._retention_worker.next_ns)
-        next_ns = min(background_ns, self._compaction.next_ns, self._reads.next_ns or background_ns)
-        timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - monotonic_ns()) / NS_PER_MS))
-        if self._reads.busy or ((self._applier.has_backlog or self._deferred) and self._throttle.accepts_writes):
+        now_ns = monotonic_ns()
+        next_ns = self._background.queue_due(now_ns)
+        if (reads_ns := self._reads.next_ns) is not None:
+            next_ns = min(next_ns, reads_ns)
+        timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - now_ns) / NS_PER_MS))
+        if self._scheduler.busy or ((self._applier.has_backlog or self._deferred) and self._throttle.accepts_writes):
             timeout_ms = 0.0
         elif self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
             timeout_ms = min(_POLL_MS, timeout_ms)
@@ -286,6 +308,7 @@ class StorageProcess:
 
     def _apply_entries(self, messages: Iterator[list[bytes]]) -> None:
         """Apply the pending entries, write them in one batch, and then answer the requests that waited for them."""
+        self._applier.time_slice = Slice(max(_BATCH_NS, self._serving_ns))
         taken_bytes = self._applier.apply_backlog()
         while taken_bytes < self._throttle.iteration_bytes_max and not (
             self._applier.is_full or self._applier.has_backlog
@@ -398,6 +421,7 @@ class StorageProcess:
                     )
                 case _:
                     self._warn_unreadable("requests")
+        self._serving_ns = monotonic_ns() - now_ns
 
     def _reply(self, sender: bytes, message: list[Any]) -> None:
         if not try_send(self._router, sender, pack(message)):

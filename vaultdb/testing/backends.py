@@ -19,6 +19,7 @@ from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, ChangeRefused, NotFound
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
+from vaultdb.runtime.slices import Scheduler
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import split_into_messages
 from vaultdb.storage.counters import StorageCounters
@@ -81,12 +82,14 @@ class InMemoryStorage:
         counters = StorageCounters()
         self.machine = StateMachine(store)
         self._applier = Applier(self.machine, _NODE_ID, counters)
+        self._scheduler = Scheduler()
         self._reads = ReadDispatcher(
             machine=self.machine,
             store=store,
             engine=engine,
             counters=counters,
             reply=lambda _, message: self.link.deliver(pack(message)),
+            scheduler=self._scheduler,
             first_view=1,
             pinned_bytes_max=_NO_LIMIT,
             has_free_space=lambda: True,
@@ -103,15 +106,16 @@ class InMemoryStorage:
         for instance_id, results in (self._applier.write() or {}).items():
             for part in split_into_messages(results):
                 self.link.deliver(pack([ipc.RESULTS, instance_id, part]))
+        self._reads.advance(self._clock())
         self._finish_retention_work(stamp_ms * NS_PER_MS)
         self._reads.answer_ready(self._clock())
+        self.advance()
 
     def _finish_retention_work(self, now_ns: int) -> None:
         """Finish the work for retention rules and purges before the next request.
 
         The work is scheduled by the node's simulated clock, so that no test depends on how long it runs.
         """
-        self._retention_worker.advance(now_ns)
         while self._retention_worker.next_ns <= now_ns:
             self._retention_worker.advance(now_ns)
 
@@ -120,7 +124,8 @@ class InMemoryStorage:
         whose wait has timed out.
         """
         self._reads.advance(self._clock())
-        if self._reads.busy:
+        self._scheduler.run_slice()
+        if self._scheduler.busy:
             self._loop.call_soon(self.advance)
 
     def close(self) -> None:

@@ -116,7 +116,7 @@ def test_the_check_allows_nodes_to_prune_at_different_times(
 ) -> None:
     cluster.write(change)
     unpruned, rows = cluster.backup(), cluster.engine.retention.extent.rows
-    finish(PurgeJob(cluster.engine) if cluster.engine.purges else PruneJob(cluster.engine, 100, limits.MIB))
+    finish(PurgeJob(cluster.engine) if cluster.engine.purges else PruneJob(cluster.engine))
     assert cluster.engine.retention.extent.rows < rows
     if is_base_ahead:
         cluster.base()

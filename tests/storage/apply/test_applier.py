@@ -12,7 +12,7 @@ from vaultdb import limits
 from vaultdb.errors import IoFailed
 from vaultdb.kv import commands
 from vaultdb.kv.machine import Result, StateMachine
-from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.slices import Slice
 from vaultdb.storage.apply import applier as applier_module
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import RESULTS_BYTES_MAX, split_into_messages
@@ -73,23 +73,18 @@ def test_bytes_read_by_transactions_count_towards_the_batch_limit(monkeypatch: p
 
 
 @pytest.mark.sources
-def test_a_batch_has_a_time_limit_and_heartbeats_continue(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_has_a_time_limit_and_heartbeats_continue() -> None:
     """Planted bugs: reads wait until a long series of small but expensive commands has been applied; no heartbeat is
     sent during an entry, so the process is killed and restarts with the same entry forever.
     """
-    now_ns = beats = 0
-
-    def passing() -> int:
-        nonlocal now_ns
-        now_ns += 30 * NS_PER_MS
-        return now_ns
+    beats = 0
 
     def beat() -> None:
         nonlocal beats
         beats += 1
 
-    monkeypatch.setattr(applier_module, "monotonic_ns", passing)
     applier = Applier(StateMachine(RecordingStore()), 0, StorageCounters(), beat)
+    applier.time_slice = Slice()
     assert applier.apply(1, puts(9, keys=1))
     assert applier.has_backlog
     answered = numbers_of(applier.write())

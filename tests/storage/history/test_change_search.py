@@ -17,7 +17,6 @@ from tests.storage.integrity.test_digest import digest_of
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.retention import PrefixRule
-from vaultdb.storage.db import revision_index
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import INDEXED_KEY, KEYSPACE_END, REVISION_INDEX
 from vaultdb.storage.history import change_search
@@ -87,7 +86,7 @@ def test_changes_are_listed_in_order_across_rules_and_the_history(
     """Nested rules are added and removed, so that a key's changes are spread over several sections of the index."""
     if is_slow:
         monkeypatch.setattr(change_search, "_PAGE_MS", 0)
-        monkeypatch.setattr(change_search, "_SLICE_WEIGHT", 1_000)
+        monkeypatch.setattr(limits, "STEP_BYTES", 1_000)
     source, written = random.Random(1), []
     since = with_rules(node, PrefixRule(b""))
     for inner in (b"a", b"b/1", b"b/", b"a\x00"):
@@ -119,7 +118,7 @@ def test_a_count_leaves_a_gap_only_in_the_ranges_of_its_key(node: Node) -> None:
 
 
 def test_changes_that_are_pruned_during_a_search_are_reported(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(change_search, "_SLICE_WEIGHT", 1)
+    monkeypatch.setattr(limits, "STEP_BYTES", 1)
     with_rules(node, PrefixRule(b"a", count=1))
     written = write(node, *({b"a": b"%d" % number} for number in range(5)))
     push_out_of_history(node)
@@ -188,7 +187,7 @@ def test_revisions_that_a_restore_has_lost_are_a_gap(node: Node) -> None:
 def test_the_index_is_rebuilt_after_a_release_without_it(
     node: Node, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
-    monkeypatch.setattr(revision_index, "_SLICE_ROWS", 2)
+    monkeypatch.setattr(limits, "STEP_ROWS", 2)
     since = with_rules(node, PrefixRule(b"a", count=2))
     written = write(node, *({key: b"1"} for key in (b"ab", b"a", b"a", b"a")))
     push_out_of_history(node)

@@ -14,7 +14,6 @@ from tests.storage.history.test_search import HistoryHarness
 from vaultdb import limits
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.storage.db.layout import KEYSPACE_END, RETAINED
-from vaultdb.storage.history import purge_job
 from vaultdb.wire import ipc
 
 KEY = b"b/1"
@@ -23,7 +22,7 @@ EVERYTHING = 1 << 40
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    monkeypatch.setattr(purge_job, "_SLICE_ROWS", 3)
+    monkeypatch.setattr(limits, "STEP_ROWS", 3)
     node = Node(tmp_path)
     yield node
     node.close()
@@ -85,6 +84,7 @@ def test_queries_waiting_for_a_purge_time_out_at_their_deadline(node: Node) -> N
     desk = HistoryHarness(node.engine)
     desk.begin(ipc.VALUE, KEY, KEY + b"\x00", 3)
     desk.past.advance(1 << 62)
+    node.run_until_idle()
     assert not desk.past.busy
     assert desk.answers == []
 
@@ -104,7 +104,7 @@ def test_a_purge_resumes_after_a_restart(node: Node) -> None:
 
 def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Purges are mixed with other writes, in the same batch or alone, and continue while the history is trimmed."""
-    monkeypatch.setattr(purge_job, "_SLICE_ROWS", 2)
+    monkeypatch.setattr(limits, "STEP_ROWS", 2)
     for seed in range(15):
         source = random.Random(seed)
         (tmp_path / str(seed)).mkdir()
@@ -133,7 +133,6 @@ def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatc
             if source.random() < 0.05:
                 node.reopen()
         while node.engine.purges:
-            node.engine.flush()  # small memtables would hold back writes
             node.run_until_idle()
         assert gone
         node.check()

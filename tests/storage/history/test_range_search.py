@@ -43,7 +43,7 @@ def test_a_range_is_read_correctly_at_every_retained_revision(
     before a key that was reconstructed from the history; a key whose value was not kept is silently omitted.
     """
     monkeypatch.setattr(range_search, "_EXAMINED_MAX", rows_examined)
-    monkeypatch.setattr(range_search, "_SLICE_KEYS", 2)
+    monkeypatch.setattr(limits, "STEP_ROWS", 2)
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     refused = 0
     for revision in range(oldest - 1, current + 1):

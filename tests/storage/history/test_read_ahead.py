@@ -50,7 +50,7 @@ def test_pages_are_correct_while_keys_change(
 ) -> None:
     monkeypatch.setattr(read_ahead, "_PAGE_ROWS_MIN", 1)
     monkeypatch.setattr(read_ahead, "_KEYS_MAX", keys_max)
-    monkeypatch.setattr(search, "_SLICE_ROWS_MAX", 1)
+    monkeypatch.setattr(limits, "STEP_ROWS", 1)
     source = random.Random(keys_max)
     fill(harness, source, 5)
     for _ in range(20):

@@ -15,7 +15,6 @@ from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.storage.db.layout import retained_key
-from vaultdb.storage.history import retained_search
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
@@ -70,7 +69,7 @@ def test_a_rule_makes_everything_since_its_start_readable(
     """Planted bugs: the index is not consulted for changes that have left the event history; a page omits its
     last key.
     """
-    monkeypatch.setattr(retained_search, "_SLICE_KEYS", 2)
+    monkeypatch.setattr(limits, "STEP_ROWS", 2)
     harness, since = filled(node)
     current = len(node.states) - 1
     for revision in range(since, current + 1):

@@ -18,6 +18,7 @@ from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.background import POLL_NS
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import RETAINED, TIME_SAMPLES_END, parse_retained_key, retained_key, retained_start
 from vaultdb.storage.history import retention_worker
@@ -233,7 +234,7 @@ def test_the_past_is_right_in_the_middle_of_a_pass(
     """Queries and crashes can occur between two slices. An old row must not become visible because later ones were
     removed.
     """
-    monkeypatch.setattr(retention_worker, "_SLICE_ROWS", slice_rows)
+    monkeypatch.setattr(limits, "STEP_ROWS", slice_rows)
     node.rule(PrefixRule(b"", **limit))
     node.run_until_idle()
     for minute in range(20):
@@ -253,7 +254,7 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     """The rule keeps ten changes of each of 200 keys. The timer never triggers a pass, and each slice appears to be
     slow.
     """
-    monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 50)
+    monkeypatch.setattr(limits, "STEP_ROWS", 50)
     monkeypatch.setattr(retention_worker, "_GROWTH_WEIGHT_MIN", 10_000)
     node = Node(tmp_path)
     node.rule(PrefixRule(b"", **limit))
@@ -271,7 +272,7 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
 
 def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: each purge restarts the pass at the first key, or at the start of the same key's long history."""
-    monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 10)
+    monkeypatch.setattr(limits, "STEP_ROWS", 10)
     node.rule(PrefixRule(b"", count=1), PrefixRule(b"050 long", count=100))
     node.run_until_idle()
     for value in range(100):
@@ -314,7 +315,7 @@ def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, mon
         node.has_room = False
         raise IoFailed("no space left")
 
-    monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 5)
+    monkeypatch.setattr(limits, "STEP_ROWS", 5)
     node.rule(PrefixRule(b"", count=2))
     node.run_until_idle()
     for number in range(20):
@@ -414,3 +415,14 @@ def test_a_range_is_read_as_it_was(node: Node) -> None:
                 found |= page
             there = node.states[revision].items()
             assert found == {key: state for key, state in there if start <= key < (end or b"\xff" * 9)}
+
+
+def test_a_worker_that_must_not_block_pauses_briefly_while_writes_would_stall(node: Node) -> None:
+    stalls = [True, False]
+    node.worker = RetentionWorker(node.engine, lambda: True, would_stall=lambda: stalls.pop(0))
+    node.rule(PrefixRule(b""))
+    assert node.worker.next_ns == 0
+    node.worker.advance(0)
+    assert (node.worker._job, node.worker.next_ns) == (None, POLL_NS)
+    node.worker.advance(POLL_NS)
+    assert node.worker._job is not None

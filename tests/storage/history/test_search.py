@@ -17,7 +17,6 @@ from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import DATA, HISTORY_END, history_key
-from vaultdb.storage.history import search as past_module
 from vaultdb.storage.history.reader import QUERIES_MAX, HistoryReader, parse_query
 from vaultdb.storage.history.search import ANSWER_BYTES_MAX, HistoryQuery
 from vaultdb.wire import ipc
@@ -112,7 +111,7 @@ def fill(harness: HistoryHarness, source: random.Random, revisions: int) -> None
 
 @pytest.fixture(params=[1_000_000, 40], ids=["whole", "trimmed"])
 def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HistoryHarness]:
-    monkeypatch.setattr(past_module, "_SLICE_ROWS_MAX", 3)
+    monkeypatch.setattr(limits, "STEP_ROWS", 3)
     engine = Engine(tmp_path / "db", settings(revisions=request.param))
     harness = HistoryHarness(engine)
     fill(harness, random.Random(request.param), 120)

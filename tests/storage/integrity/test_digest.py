@@ -85,25 +85,24 @@ def test_a_digest_reflects_the_state_at_its_start(tmp_path: Path) -> None:
 def test_requests_before_a_scan_share_its_result_and_later_ones_get_the_next(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine.write({b"%05d" % number: (b"v", 1) for number in range(5_000)}, AppliedPosition(1, 1, 0))
-    queue = DigestQueue(engine)
-    assert queue.advance() is None
+    replies = []
+    queue = DigestQueue(engine, lambda _, message: replies.append(message))
     assert not queue.busy
     first, second, late = (DigestRequest(b"api", 1, batch) for batch in range(3))
     queue.add(first)
     queue.add(second)
-    assert queue.advance() is None
+    queue.advance(0)
+    engine.write({b"later": (b"v", 2)}, AppliedPosition(2, 2, 0))
     queue.add(late)
-    served: list[tuple[list[DigestRequest], int]] = []
     while queue.busy:
-        if (finished := queue.advance()) is not None:
-            served.append((finished[0], finished[1].keys))
-    assert served == [([first, second], 5_000), ([late], 5_000)]
+        queue.advance(0)
+    assert [(batch, keys) for _, _, batch, _, _, keys, _ in replies] == [(0, 5_000), (1, 5_000), (2, 5_001)]
     engine.close()
 
 
 def test_too_many_digest_requests_are_refused(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
-    queue = DigestQueue(engine)
+    queue = DigestQueue(engine, lambda *_: None)
     assert [queue.add(DigestRequest(b"api", 1, batch)) for batch in range(17)] == [True] * 16 + [False]
     queue.close()
     engine.close()

@@ -8,6 +8,7 @@ import pytest
 
 from tests.storage.databases import entry, open_engine
 from tests.storage.integrity.test_digest import digest_of
+from vaultdb import limits
 from vaultdb.kv import commands
 from vaultdb.kv.machine import AppliedPosition, StateMachine
 from vaultdb.runtime.clock import NS_PER_S
@@ -50,7 +51,7 @@ def test_the_state_is_hashed_after_the_first_entry_of_each_hour(tmp_path: Path, 
 
 def test_hashing_can_be_disabled_and_runs_in_slices(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
-    engine.write({b"%d" % at: (b"v", at) for at in range(5_000)}, AppliedPosition(1, 1, 0))
+    engine.write({b"%d" % at: (b"v", at) for at in range(3 * limits.STEP_ROWS)}, AppliedPosition(1, 1, 0))
     off = StateHasher(engine, enabled=False)
     off.begin(0)
     off.advance(0)

@@ -195,7 +195,7 @@ def test_keys_only_and_deadlines(harness: ScanHarness) -> None:
 
 def test_only_what_was_written_since(harness: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The last page has `more` unset, even if rows follow that the filter excludes."""
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    monkeypatch.setattr(limits, "STEP_ROWS", SLICE_KEYS)
     fill(harness.engine, {b"%03d" % number: (b"v", number) for number in range(100)})
     wanted = [b"%03d" % number for number in range(90, 100)]
     assert [(page.keys, page.more) for page in harness.pages(keys_max=5, at_least=90)] == [
@@ -249,7 +249,7 @@ def test_pages_match_the_sorted_data(
     """Slices, pages and filters are combined at random. A slice has three keys, so that their boundaries often
     coincide.
     """
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 3)
+    monkeypatch.setattr(limits, "STEP_ROWS", 3)
     engine = open_engine(tmp_path_factory.mktemp("db"))
     harness = ScanHarness(engine)
     try:
@@ -277,7 +277,7 @@ def test_a_search_for_rare_rows_returns_a_page_every_second(
     """Planted bugs: a page must contain rows, so every request for a large range times out without a reply; the next
     page begins after the last returned row, so the same keys are examined forever.
     """
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    monkeypatch.setattr(limits, "STEP_ROWS", SLICE_KEYS)
     fill(harness.engine, number_keys(100))
     rare = sorted(number_keys(100))[0 if flags & ipc.REVERSE else -1]
     fill(harness.engine, {rare: (b"new", 2)})
@@ -310,7 +310,7 @@ def test_a_count_takes_many_turns_and_pages_are_served_in_between(
     harness: ScanHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: the count runs in a single step, so no other request is served until it ends."""
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 50)
+    monkeypatch.setattr(limits, "STEP_ROWS", 50)
     fill(harness.engine, number_keys(1_000))
     harness.begin(flags=ipc.COUNT_ONLY)
     harness.begin(keys_max=3)
@@ -322,7 +322,7 @@ def test_a_count_takes_many_turns_and_pages_are_served_in_between(
 
 
 def test_a_count_reflects_the_state_at_its_start(harness: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    monkeypatch.setattr(limits, "STEP_ROWS", SLICE_KEYS)
     fill(harness.engine, number_keys(100))
     harness.begin(flags=ipc.COUNT_ONLY)
     while harness.scans.busy:
@@ -357,7 +357,7 @@ def test_an_idle_view_is_dropped_and_one_in_use_is_not(harness: ScanHarness) -> 
     idle, used = (harness.page(keys_max=1, flags=ipc.KEEP).view for _ in range(2))
     for second in (20, 40):
         harness.now_ns = second * NS_PER_S
-        harness.scans.advance(harness.now_ns)
+        harness.scans.sweep(harness.now_ns)
         assert harness.page(view=used, keys_max=1, flags=ipc.KEEP).view == used
     assert harness.page(view=idle).view == ipc.NO_VIEW
     assert harness.scans.statistics()["views_dropped_total"] == 1
@@ -374,7 +374,7 @@ def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(harness: ScanHar
         page = harness.page(start=page.keys[-1] + b"\0", view=page.view, keys_max=1, flags=ipc.KEEP)
         assert page.view > 0
     harness.now_ns += 29 * NS_PER_S
-    harness.scans.advance(harness.now_ns)
+    harness.scans.sweep(harness.now_ns)
     assert harness.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
 
 
@@ -384,7 +384,7 @@ def test_no_view_is_kept_while_the_disk_is_full(harness: ScanHarness) -> None:
     page = harness.page(keys_max=1, flags=ipc.KEEP)
     harness.has_room = False
     harness.now_ns += NS_PER_S
-    harness.scans.advance(harness.now_ns)
+    harness.scans.sweep(harness.now_ns)
     assert harness.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
 
 
@@ -422,7 +422,7 @@ def test_views_that_keep_much_memory_make_room_for_each_other(engine: Engine) ->
 
 
 def test_a_scan_past_its_deadline_is_given_up(harness: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    monkeypatch.setattr(limits, "STEP_ROWS", SLICE_KEYS)
     fill(harness.engine, number_keys(100))
     view = harness.page(keys_max=1, flags=ipc.KEEP).view
     harness.begin(flags=ipc.COUNT_ONLY, deadline_ns=5)
@@ -440,7 +440,7 @@ def test_a_scan_past_its_deadline_is_given_up(harness: ScanHarness, monkeypatch:
 def test_a_released_view_serves_the_scan_that_is_using_it(
     harness: ScanHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    monkeypatch.setattr(limits, "STEP_ROWS", SLICE_KEYS)
     fill(harness.engine, number_keys(100))
     view = harness.page(keys_max=1, flags=ipc.KEEP).view
     harness.begin(view=view, flags=ipc.KEEP, keys_max=50)

@@ -11,8 +11,9 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.errors import IoFailed
 from vaultdb.kv.machine import Result, StateMachine
-from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.runtime.histograms import Histogram
+from vaultdb.runtime.slices import Slice
 from vaultdb.storage.apply.entries import decode_entry, decode_in_use
 from vaultdb.storage.counters import StorageCounters
 
@@ -22,11 +23,9 @@ many takes about 100 ms.
 """
 _READ_BYTES_MAX = limits.ENTRY_READ_BYTES_MAX
 """The most bytes that a batch may read, because the results of transactions stay in memory until they are sent."""
-_BATCH_NS = 100 * NS_PER_MS
-"""The time limit of a batch, since small commands can be expensive. Reads wait at most this long, plus one entry."""
 _HASH_INTERVAL_MS = 3_600_000
 """How often the state is hashed, so that replicas can be compared. It is measured by the timestamps of log entries."""
-_SLICE_REQUESTS = 8
+_HEARTBEAT_REQUESTS = 8
 """A large proposal is applied this many requests at a time, with a heartbeat to the supervisor in between.
 
 A request can be a transaction of 10,000 operations, which takes about 20 ms, or 200 ms on a busy machine. One entry may
@@ -50,8 +49,10 @@ class Applier:
         applied.
         """
         self._heartbeat = heartbeat
-        self._batch_deadline_ns = 0
-        """The time at which the batch counts as full, or 0 if nothing was applied since the last write."""
+        self.time_slice: Slice | None = None
+        """The slice at whose end the batch counts as full, or None for no time limit. An entry is never split."""
+        self._began_ns = 0
+        """The time at which the batch began, or 0 if nothing was applied since the last write."""
         self._machine = machine
         self._node_id = node_id
         self._counters = counters
@@ -93,7 +94,7 @@ class Applier:
             or self._may_change_rules
             or self._machine.unwritten_count >= _UNWRITTEN_MAX
             or self._read_bytes >= _READ_BYTES_MAX
-            or 0 < self._batch_deadline_ns <= monotonic_ns()
+            or (self._began_ns > 0 and self.time_slice is not None and self.time_slice.expired())
         )
 
     @property
@@ -122,7 +123,7 @@ class Applier:
         self.is_at_hash_point = self._may_change_rules = False
         if self._machine.applied_index == self._written_index:
             return None
-        began_ns = self._batch_deadline_ns - _BATCH_NS
+        began_ns = self._began_ns
         try:
             self._machine.write()
         except IoFailed:
@@ -131,7 +132,7 @@ class Applier:
             self._backlog.clear()
             raise
         finally:
-            self._read_bytes = self._batch_deadline_ns = 0
+            self._read_bytes = self._began_ns = 0
         self._written_index = self._machine.applied_index
         self._counters.batches_total += 1
         results, self._results = self._results, {}
@@ -141,7 +142,7 @@ class Applier:
 
     def _apply_entry(self, index: int, payload: bytes) -> None:
         in_use = decode_in_use(index, payload)
-        self._batch_deadline_ns = self._batch_deadline_ns or monotonic_ns() + _BATCH_NS
+        self._began_ns = self._began_ns or monotonic_ns()
         self._heartbeat()
         if in_use is not None:
             self._machine.begin(index, 0)
@@ -155,9 +156,9 @@ class Applier:
         for proposal in proposals:
             if proposal.requests is None:
                 self._counters.proposals_unreadable_total += 1
-            slices = _slices(proposal.requests) if len(payload) > _SMALL_BYTES else (proposal.requests,)
+            chunks = _chunks(proposal.requests) if len(payload) > _SMALL_BYTES else (proposal.requests,)
             is_origin = proposal.origin == self._node_id
-            for number, requests in enumerate(slices):
+            for number, requests in enumerate(chunks):
                 results = self._machine.apply(requests, continues_proposal=number > 0, is_origin=is_origin)
                 self._counters.commands_total += len(results)
                 if is_origin and results:
@@ -166,12 +167,12 @@ class Applier:
         self._read_bytes += self._machine.read_bytes
 
 
-def _slices(requests: Any) -> Iterator[Any]:
-    """Yield the requests in lists of at most _SLICE_REQUESTS. If `requests` is not a list, it is yielded unchanged, for
-    the state machine to reject.
+def _chunks(requests: Any) -> Iterator[Any]:
+    """Yield the requests in lists of at most _HEARTBEAT_REQUESTS. If `requests` is not a list, it is yielded unchanged,
+    for the state machine to reject.
     """
-    if type(requests) is not list or len(requests) <= _SLICE_REQUESTS:
+    if type(requests) is not list or len(requests) <= _HEARTBEAT_REQUESTS:
         yield requests
         return
-    for at in range(0, len(requests), _SLICE_REQUESTS):
-        yield requests[at : at + _SLICE_REQUESTS]
+    for at in range(0, len(requests), _HEARTBEAT_REQUESTS):
+        yield requests[at : at + _HEARTBEAT_REQUESTS]

@@ -10,9 +10,7 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 
 ITERATION_BYTES_MAX = limits.ENTRY_BATCH_BYTES
-"""The most bytes of log entries that are applied before reads are served again. Applying that much takes tens of
-milliseconds.
-"""
+"""The most bytes of log entries that are applied in one batch."""
 _SLEEPS_PER_S = 125
 """The number of pieces into which one second's allowance of bytes is split while RocksDB throttles writes.
 

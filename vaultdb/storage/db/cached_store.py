@@ -20,7 +20,7 @@ _FIRST_KEYS = 16
 """The number of keys that `read_within` fetches first. It is small because, if one requested value is large, the others
 tend to be large too.
 """
-_FRAMING_BYTES = 16
+FRAMING_BYTES = 16
 """The overhead of one value in a message."""
 
 
@@ -43,6 +43,8 @@ class CachedStore:
         self._cache = cache
         self._heartbeat = heartbeat
         self._applied = applied
+        self.tracked: Changes = {}
+        """The values that a read of many keys has collected so far. Every write keeps them up to date."""
         position = engine.position()
         if applied is not None:
             applied.record_tokens_change(position.applied_index)
@@ -70,7 +72,7 @@ class CachedStore:
         count = _FIRST_KEYS
         while len(found) < len(keys):
             for versioned in self.read(keys[len(found) : len(found) + count]):
-                bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[VALUE_FIELD])
+                bytes_max -= FRAMING_BYTES if versioned is None else FRAMING_BYTES + len(versioned[VALUE_FIELD])
                 if bytes_max < 0 and found:
                     return found
                 found.append(versioned)
@@ -111,6 +113,8 @@ class CachedStore:
         if self._applied is not None and limits.TOKENS_KEY in changes:
             self._applied.record_tokens_change(position.applied_index)
         self._cache.write(changes, position)
+        if self.tracked:
+            self.tracked.update({key: changes[key] for key in changes.keys() & self.tracked.keys()})
 
     def _fetch_in_chunks(self, fetch: Callable[[Sequence[bytes]], list[T]], keys: Sequence[bytes]) -> list[T]:
         """Call `fetch` on chunks of `keys`, with heartbeats in between, and concatenate the results."""

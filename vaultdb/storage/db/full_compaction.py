@@ -16,22 +16,18 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.errors import InsufficientStorage, IoFailed, Rejected, Unavailable
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.background import NEVER_NS, POLL_NS
 from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.db.layout import KEYSPACE_END
 from vaultdb.storage.db.tuning import MANUAL_MERGE_BYTES
 
-_POLL_NS = 20 * NS_PER_MS
-_SLICE_PAUSE_NS = 2 * NS_PER_MS
-_NEVER_NS = 1 << 62
 _WAIT_NS = 60 * NS_PER_S
 """How long a compaction job waits for log entries to be applied, for a flush, or for readers to release old files. It
 is twice the time after which an idle scan releases its files.
 """
-_SLICE_ROWS = 1_000
-_SLICE_BYTES = 256 * limits.KIB
 _ROW_OVERHEAD_BYTES = 16
 """An upper estimate of what a table file adds to each record, including its share of the index and the filter."""
 
@@ -55,7 +51,7 @@ class FullCompaction:
         self._progress = 0.0
         self._error: str | None = None
         self._now_ns = 0
-        self.next_ns = _NEVER_NS
+        self.next_ns = NEVER_NS
         """The time at which `advance` next has work."""
 
     def poll(self, job: int, min_index: int) -> dict[str, Any]:
@@ -74,7 +70,7 @@ class FullCompaction:
             self.next_ns = now_ns + next(self._steps)
         except (StopIteration, Rejected) as end:
             self._error = str(end) if isinstance(end, Rejected) else None
-            self._steps, self.next_ns = None, _NEVER_NS
+            self._steps, self.next_ns = None, NEVER_NS
 
     def close(self) -> None:
         """Abandon the running job. If RocksDB was compacting for it, all of RocksDB's background work is stopped for
@@ -91,7 +87,7 @@ class FullCompaction:
         pending = set(engine.purges)
         while not pending.isdisjoint(engine.purges):
             self._check_disk()
-            yield _POLL_NS
+            yield POLL_NS
         index = engine.position().applied_index
         self._flusher.request_flush(index)
         yield from self._wait(lambda: self._flusher.flushed_index >= index, "the database was not flushed in time")
@@ -116,7 +112,7 @@ class FullCompaction:
             self._check_disk()
             if self._now_ns >= deadline_ns:
                 raise Unavailable(message)
-            yield _POLL_NS
+            yield POLL_NS
 
     def _check_disk(self) -> None:
         if not self._disk_space.has_free_space():
@@ -145,13 +141,13 @@ class FullCompaction:
         after = None
         while output_bytes <= self._room_bytes():
             cursor = self._engine.scan_all(after)
-            rows = cursor.take(_SLICE_ROWS, _SLICE_BYTES)
+            rows = cursor.take(limits.STEP_ROWS, limits.STEP_BYTES)
             cursor.close()
             if not rows:
                 return b"", KEYSPACE_END
             after = rows[-1][0]
             output_bytes += sum(len(key) + len(stored) + _ROW_OVERHEAD_BYTES for key, stored in rows)
-            yield _SLICE_PAUSE_NS
+            yield 0
         raise InsufficientStorage(
             f"the disk has no room to compact the database: that needs {-(-needed_bytes // limits.MIB)} MiB besides"
             f" the reserve, and {max(0, self._room_bytes()) // limits.MIB} MiB are free"
@@ -161,7 +157,7 @@ class FullCompaction:
         self._is_rewriting = True
         step = self._pool.submit(self._engine.compact, low, high)
         while not step.done():
-            yield _POLL_NS
+            yield POLL_NS
         self._is_rewriting = False
         try:
             step.result()

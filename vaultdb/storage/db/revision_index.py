@@ -33,8 +33,6 @@ from vaultdb.storage.db.layout import (
     parse_retained_key,
 )
 
-_SLICE_ROWS = 500
-_SLICE_BYTES = 128 * limits.KIB
 _FIRST_TAKE_ROWS = 4
 _REVISION_BYTES = 8
 _RANGES_CACHED = 32
@@ -129,11 +127,11 @@ class RevisionIndex:
         assert low is not None
         changes: dict[bytes, bytes | None] = {INDEXED_KEY: None}
         if low >= REVISION_INDEX:
-            rows, ended = self._db.take(low, KEYSPACE_END, _SLICE_ROWS, _SLICE_BYTES)
+            rows, ended = self._db.take(low, KEYSPACE_END, limits.STEP_ROWS, limits.STEP_BYTES)
             self._db.amend(changes | {row: None for row, _ in rows})
             self._rebuild_from = RETAINED if ended else key_after(rows)
             return
-        rows, ended = self._db.take(low, RETAINED_END, _SLICE_ROWS, _SLICE_BYTES)
+        rows, ended = self._db.take(low, RETAINED_END, limits.STEP_ROWS, limits.STEP_BYTES)
         newer = self._newer_revision
         for row, _ in rows:
             _, revision = parse_retained_key(row)
@@ -173,7 +171,7 @@ class RevisionIndex:
             del self._removals[next(iter(self._removals))]
         if removal.unread:
             low, high = removal.unread.pop()
-            rows, ended = self._db.take(low, high, _SLICE_ROWS, _SLICE_BYTES)
+            rows, ended = self._db.take(low, high, limits.STEP_ROWS, limits.STEP_BYTES)
             removal.revision = max([removal.revision, *(int.from_bytes(stored, "big") for _, stored in rows)])
             if not ended:
                 removal.unread.append((key_after(rows), high))
@@ -194,15 +192,15 @@ class RevisionIndex:
         low, high = index_key(section, after + 1, b""), index_key(section, until + 1, b"")
         rows_max = _FIRST_TAKE_ROWS
         while True:
-            rows, ended = self._db.take(low, high, rows_max, _SLICE_BYTES)
+            rows, ended = self._db.take(low, high, rows_max, limits.STEP_BYTES)
             yield from [row[len(section) :] for row, _ in rows]
             if ended:
                 return
-            low, rows_max = key_after(rows), min(4 * rows_max, _SLICE_ROWS)
+            low, rows_max = key_after(rows), min(4 * rows_max, limits.STEP_ROWS)
 
     def _stored_prefixes(self) -> Iterator[bytes]:
         low = REVISION_INDEX
-        while rows := self._db.take(low, KEYSPACE_END, 1, _SLICE_BYTES)[0]:
+        while rows := self._db.take(low, KEYSPACE_END, 1, limits.STEP_BYTES)[0]:
             prefix = parse_index_section(rows[0][0])
             yield prefix
             low = index_section(prefix) + b"\xff"

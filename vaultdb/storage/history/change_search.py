@@ -28,10 +28,7 @@ from vaultdb.wire.history import SearchResult
 _PAGE_BYTES = 256 * limits.KIB
 _PAGE_MS = 500
 """A page ends after this time even if it is empty, so that a long search never times out."""
-_SLICE_WEIGHT = 128 * limits.KIB
 _CHANGE_WEIGHT = 4 * ROW_WEIGHT
-_TAKE_ROWS = 500
-_TAKE_BYTES = 64 * limits.KIB
 
 
 class _Examined(NamedTuple):
@@ -101,7 +98,7 @@ class ChangeSearch:
                 changes += len(step.pairs)
                 size_bytes += sum(len(key) + len(value or b"") for key, value in step.pairs)
             weight += step.weight + _CHANGE_WEIGHT * len(step.pairs)
-            if weight >= _SLICE_WEIGHT:
+            if weight >= limits.STEP_BYTES:
                 yield False
                 weight, is_late = 0, monotonic_ns() >= stop_ns
         times = RecordedTimes(self._view)
@@ -123,7 +120,7 @@ class ChangeSearch:
         row = self._view.last(history_key(self.oldest), history_key(first + 1)) if first <= self._until else None
         low, ended = (high, True) if row is None else (row[0], False)
         while not ended:
-            rows, ended = self._view.take(low, high, _TAKE_ROWS, _TAKE_BYTES)
+            rows, ended = self._view.take(low, high, limits.STEP_ROWS, limits.STEP_BYTES)
             for row_key, packed in rows:
                 yield _Examined(max(first, int.from_bytes(row_key[len(HISTORY) :], "big")), len(packed), [])
                 for revision, clock_ms, flat, *author in unpack(packed) if prefix in packed else ():

@@ -26,7 +26,6 @@ _STEP_MS = 1_000
 """The largest decrease of the offset that is ignored. Scheduling delays cause smaller ones."""
 _SKEW_MS = 5_000
 """The largest difference between the clocks of two leaders at which each is trusted for its time in office."""
-_SLICE_ROWS = 100
 
 StartOf = Callable[[int], int]
 """Returns the log time at which the period that begins with the given revision began, or 0 if that is unknown."""
@@ -114,7 +113,7 @@ def _stored(view: DatabaseView, first: int, last: int, start_of: StartOf) -> Ite
     """Yield the periods that begin at the revisions from `first` to `last`, newest first."""
     high, is_all = rows.time_from(last + 1), False
     while not is_all:
-        found, is_all = view.take(rows.time_from(first), high, _SLICE_ROWS, limits.MIB, reverse=True)
+        found, is_all = view.take(rows.time_from(first), high, limits.STEP_ROWS, limits.MIB, reverse=True)
         for high, packed in found:
             revision = int.from_bytes(high[rows.TIME_REVISION_AT :], "big")
             yield ClockPeriod(*rows.parse_time(packed), partial(start_of, revision))

@@ -38,14 +38,11 @@ class PruneJob:
     cannot continue after an error.
     """
 
-    def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
-        """Prepare a pass that reads at most `slice_rows` records and `slice_bytes` bytes at a time.
-
-        The pass starts at the RocksDB key `first`, where an earlier pass was interrupted. After the last key, it wraps
-        around to the keys before `first`.
+    def __init__(self, engine: Engine, first: bytes = b"") -> None:
+        """Prepare a pass that starts at the RocksDB key `first`, where an earlier pass was interrupted. After the last
+        key, it wraps around to the keys before `first`.
         """
         self._engine = engine
-        self._slice = slice_rows, slice_bytes
         self._retention = engine.retention
         self._ranges = self._find_ranges(first)
         self._low, self._high, self._cutoff = b"", b"", 0
@@ -82,7 +79,7 @@ class PruneJob:
             if following is None:
                 return True
             self._low, self._high, self._rule, self._cutoff = following
-        rows, ended = self._engine.take(self._low, self._high, *self._slice)
+        rows, ended = self._engine.take(self._low, self._high, limits.STEP_ROWS, limits.STEP_BYTES)
         self.read_weight += _weight(rows)
         self._low = self._high if ended else key_after(rows)
         self._note_progress(None if ended else rows[-1][0])
@@ -175,7 +172,7 @@ class PruneJob:
 
     def _remove_oldest(self, low: bytes, high: bytes) -> None:
         with contextlib.closing(self._engine.view_with_history()) as view:
-            rows, ended = view.take(low, high, *self._slice, reverse=True)
+            rows, ended = view.take(low, high, limits.STEP_ROWS, limits.STEP_BYTES, reverse=True)
         self.read_weight += _weight(rows)
         self._remove(rows)
         self._pending_range = None if ended else (low, rows[-1][0])

@@ -24,9 +24,6 @@ from vaultdb.storage.db.layout import (
 from vaultdb.storage.db.retention import UNKNOWN, is_deletion
 from vaultdb.wire.codec import unpack
 
-_SLICE_ROWS = 1_000
-_SLICE_BYTES = 256 * limits.KIB
-
 
 class PurgeJob:
     """Erases the old values of one key."""
@@ -55,14 +52,14 @@ class PurgeJob:
     def _erase_in_history(self) -> None:
         history = self._engine.history
         low = max(self._low, history_key(history.extent.oldest))
-        rows, ended = self._engine.take(low, self._high, _SLICE_ROWS, _SLICE_BYTES)
+        rows, ended = self._engine.take(low, self._high, limits.STEP_ROWS, limits.STEP_BYTES)
         history.erase(rows, self._purge)
         self._low = self._high if ended else key_after(rows)
 
     def _erase_retained(self) -> None:
-        rows, ended = self._engine.take(self._retained_low, self._retained_high, _SLICE_ROWS, _SLICE_BYTES)
+        rows, ended = self._engine.take(self._retained_low, self._retained_high, limits.STEP_ROWS, limits.STEP_BYTES)
         self._retained_low = self._retained_high if ended else key_after(rows)
-        following, _ = self._engine.take(self._retained_low, self._retained_high, 1, _SLICE_BYTES)
+        following, _ = self._engine.take(self._retained_low, self._retained_high, 1, limits.STEP_BYTES)
         erased: list[RawRow] = []
         new: dict[bytes, bytes] = {}
         for (row, packed), older in zip_longest(rows, [*rows, *following][1:]):

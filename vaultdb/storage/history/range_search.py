@@ -20,8 +20,6 @@ _EXAMINED_MAX = 10_000
 """The limit on the keys that are examined for one page. It applies separately to the keys that exist now and to the
 keys that have changed since the requested revision. If it is reached, the page may list few keys or none.
 """
-_SLICE_KEYS = 500
-_SLICE_BYTES = 64 * limits.KIB
 _ROW_FRAMING_BYTES = 16
 _MESSAGES = DATA + limits.MESSAGE_PREFIX
 
@@ -78,7 +76,7 @@ class RangeSearch:
         """Read some more current keys, and collect those that have not changed since the requested revision. Return
         whether enough have been read for one page.
         """
-        rows, ended = self._view.take(self._low, self._high, _SLICE_KEYS, _SLICE_BYTES)
+        rows, ended = self._view.take(self._low, self._high, limits.STEP_ROWS, limits.STEP_BYTES)
         if self._known is not None and not self._examined and self._low > self._known.all_changed[1]:
             self._known.all_changed = self._low, rows[0][0] if rows else self._high
         self._examined += len(rows)

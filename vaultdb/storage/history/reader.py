@@ -1,7 +1,7 @@
 """Serves HISTORY_QUERY: it chooses a search for each query about an earlier revision, and runs it a little at a time.
 
-Each iteration of the main loop advances one query by a limited amount, so even the longest history does not delay other
-requests. Each query reads its own snapshot of the database, so it still sees rows that are trimmed meanwhile.
+The queries take turns, one short step at a time, so even the longest history does not delay other requests. Each query
+reads its own snapshot of the database, so it still sees rows that are trimmed meanwhile.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class HistoryReader:
     @property
     def busy(self) -> bool:
         """Whether there is work that can be done right away."""
-        return bool(self._running or self._waiting)
+        return bool(self._running or self._waiting) and not self._engine.purges
 
     def begin(self, query: HistoryQuery) -> None:
         """Start a query whose `min_index` and `min_revision` have been applied."""
@@ -150,12 +150,15 @@ class HistoryReader:
                 return RetainedRangeSearch(retained, query, until, self._read_current)
         return None
 
-    def advance(self, now_ns: int) -> None:
-        """Do a limited amount of work on the next running query. A query whose deadline has passed is dropped."""
+    def sweep(self, now_ns: int) -> None:
+        """Drop what has timed out, and make queries wait for a new purge. Call this before any work on that purge."""
         if self._engine.purges:
             self._postpone(now_ns)
-            return
         self._read_ahead.expire(now_ns)
+
+    def advance(self, now_ns: int) -> None:
+        """Do one step of the next running query. A query whose deadline has passed is dropped."""
+        self.sweep(now_ns)
         waiting, self._waiting = self._waiting, []
         for query in waiting:
             self.begin(query)

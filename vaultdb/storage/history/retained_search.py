@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from vaultdb import limits
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.search import (
@@ -19,7 +20,6 @@ from vaultdb.storage.history.search import (
 )
 from vaultdb.wire.history import KeyState, SearchResult
 
-_SLICE_KEYS = 50
 _ROW_FRAMING_BYTES = 16
 
 
@@ -77,9 +77,9 @@ class RetainedRangeSearch:
 
     def advance(self) -> bool:
         span = self._start, self._query.end
-        found, rest = self._retained.keys(*span, self._query.revision, _SLICE_KEYS)
+        found, rest = self._retained.keys(*span, self._query.revision, limits.STEP_ROWS)
         before = dict(found)
-        after = {} if self._until is None else dict(self._retained.keys(*span, self._until, _SLICE_KEYS)[0])
+        after = {} if self._until is None else dict(self._retained.keys(*span, self._until, limits.STEP_ROWS)[0])
         for key in sorted(before.keys() | after.keys()):
             row = self._key_row(key, before[key]) if self._until is None else self._difference(key, before, after)
             if row is None:

@@ -6,7 +6,7 @@ history is complete from the revision of that snapshot. After a restart, the cop
 Changes that rules no longer keep are removed in pruning passes (prune_job.py). After a downgrade and a new upgrade,
 the index by revision is built again first.
 
-Jobs run for a few milliseconds at a time, and those that no query waits for take at most a twentieth of the time. That
+Jobs run one short step at a time, and those that no query waits for take at most a twentieth of the time. That
 limit alone would let fast writers fill the disk. So for each byte of changes that a write adds, a running pruning pass
 also examines three bytes (_READ_FACTOR) of stored changes. It has therefore examined them all before they have grown by
 a third. This keeps the stored changes at no more than about twice the size of those that the rules keep.
@@ -22,6 +22,7 @@ from vaultdb import limits
 from vaultdb.errors import IoFailed
 from vaultdb.kv.retention import prefix_ranges
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.storage.background import PAUSE_FACTOR, POLL_NS
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
@@ -47,16 +48,12 @@ their total size. Each change counts with its size plus a fixed cost.
 _READ_FACTOR = 3
 _PAUSE_NS = NS_PER_S
 """The time between two checks for work or for free disk space."""
-_SLICE_PAUSE_FACTOR = 19
-"""After working on a job, the worker pauses this many times as long as it has worked."""
-_SLICE_ROWS = 1_000
-_SLICE_BYTES = 128 * limits.KIB
 _KEYS_END = DATA + limits.KEYS_END
 
 
 class _Job(Protocol):
     def advance(self) -> bool:
-        """Do a few milliseconds of work, and return whether the job is finished."""
+        """Do one step, and return whether the job is finished."""
 
     def close(self) -> None: ...
 
@@ -65,14 +62,20 @@ class RetentionWorker:
     """Runs one background job at a time. Close it before the engine."""
 
     def __init__(
-        self, engine: Engine, has_free_space: Callable[[], bool], clock: Callable[[], int] = monotonic_ns
+        self,
+        engine: Engine,
+        has_free_space: Callable[[], bool],
+        clock: Callable[[], int] = monotonic_ns,
+        would_stall: Callable[[], bool] = lambda: False,
     ) -> None:
         """Nothing is written while `has_free_space` returns False. `clock` measures how long a job has worked, which
-        decides the pause after it.
+        decides the pause after it. The worker also pauses while `would_stall` returns True. By default, its writes
+        block instead until RocksDB's background threads have caught up.
         """
         self._engine = engine
         self._has_free_space = has_free_space
         self._clock = clock
+        self._would_stall = would_stall
         self._rules, self._purges = engine.retention.rules, engine.purges
         self._job: _Job | None = None
         self._pass: PruneJob | None = None
@@ -86,21 +89,31 @@ class RetentionWorker:
         """The value of `RetentionStore.added_weight` when the last pruning pass began."""
         self._removed_before = 0
         """The total number of records that all pruning passes except the latest have removed."""
-        self.next_ns = 0
-        """The time at which `advance` next has work, unless the rules change."""
+        self._next_ns = 0
+        self._may_write = True
+
+    @property
+    def next_ns(self) -> int:
+        """The time at which `advance` next has work."""
+        return 0 if self._has_new_work or (self._may_write and self._is_behind) else self._next_ns
+
+    @property
+    def _has_new_work(self) -> bool:
+        return self._rules is not self._engine.retention.rules or self._purges is not self._engine.purges
 
     def advance(self, now_ns: int) -> None:
         """Do the work that is due. Raises CorruptData or IoFailed."""
-        rules, purges = self._engine.retention.rules, self._engine.purges
-        if self._rules is not rules or self._purges is not purges:
+        if now_ns < self.next_ns:
+            return
+        if self._has_new_work:
             if self._pass is not None and self._job is self._pass:
                 self._first_row = self._pass.resume_key
             self.close()  # a running backfill could bring back a value that is to be purged
-            self._rules, self._purges, self._next_pass_ns = rules, purges, now_ns
-        elif now_ns < self.next_ns and not self._is_behind:
-            return
-        self.next_ns = now_ns + _PAUSE_NS
-        if self._engine.would_stall_writes or not self._has_free_space():
+            self._rules, self._purges, self._next_pass_ns = self._engine.retention.rules, self._engine.purges, now_ns
+        would_stall = self._would_stall()
+        self._next_ns = now_ns + (POLL_NS if would_stall else _PAUSE_NS)
+        self._may_write = not would_stall and self._has_free_space()
+        if not self._may_write:
             return
         if self._job is None:
             self._job = self._next_job(now_ns)
@@ -114,9 +127,9 @@ class RetentionWorker:
                 self.close()  # the job has moved past a slice that was not written, so it must restart
                 self._next_pass_ns = now_ns
                 return
-            self.next_ns = now_ns
+            self._next_ns = now_ns
             if not self._purges and self._engine.retention.index.is_complete:  # history queries wait for both
-                self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
+                self._next_ns += PAUSE_FACTOR * (self._clock() - begun_ns)
 
     def _run_job(self, job: _Job, now_ns: int) -> None:
         """Advance the job once, and keep advancing it for as long as pruning lags behind recent writes."""
@@ -162,7 +175,7 @@ class RetentionWorker:
             return None
         self._pass_began_ns, self._next_pass_ns = now_ns, now_ns + PASS_INTERVAL_NS
         self._added_before, self._removed_before = retention.added_weight, self._removed
-        self._pass = PruneJob(self._engine, _SLICE_ROWS, _SLICE_BYTES, self._first_row)
+        self._pass = PruneJob(self._engine, self._first_row)
         self._first_row = b""
         return self._pass
 
@@ -229,13 +242,13 @@ class _BackfillJob:
         return False
 
     def _clear(self) -> tuple[list[RawRow], bool]:
-        rows, ended = self._engine.take(self._low, self._high, _SLICE_ROWS, _SLICE_BYTES)
+        rows, ended = self._engine.take(self._low, self._high, limits.STEP_ROWS, limits.STEP_BYTES)
         revision = self._view.position.revision
         self._engine.retention.replace([(key, stored) for key, stored in rows if retained_revision(key) <= revision])
         return rows, ended
 
     def _copy(self) -> tuple[list[RawRow], bool]:
-        rows, ended = self._view.take(self._low, min(self._high, _KEYS_END), _SLICE_ROWS, _SLICE_BYTES)
+        rows, ended = self._view.take(self._low, min(self._high, _KEYS_END), limits.STEP_ROWS, limits.STEP_BYTES)
         copied: dict[bytes, bytes] = {}
         for key, stored in rows:
             value, revision, *_ = decode(stored)

@@ -23,9 +23,6 @@ from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import KeyState, SearchResult
 
 ANSWER_BYTES_MAX = 1 * limits.MIB
-_SLICE_ROWS_MAX = 500
-_SLICE_BYTES = 64 * limits.KIB
-_SLICE_KEYS = 100
 _ROW_FRAMING_BYTES = 16
 _TRUNCATION_SLACK = 1.5
 """The factor by which a search may exceed its limits on keys and bytes before it drops the excess. Dropping requires
@@ -83,7 +80,7 @@ class _ChangeCursor:
 
     def take(self) -> tuple[list[_Change], bool]:
         """Return the next few changes, newest first, and whether the history is exhausted."""
-        rows, ended = self._view.take(self._low, self._high, _SLICE_ROWS_MAX, _SLICE_BYTES, reverse=True)
+        rows, ended = self._view.take(self._low, self._high, limits.STEP_ROWS, limits.STEP_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
             self.reached = int.from_bytes(self._high[len(HISTORY) :], "big")
@@ -235,7 +232,7 @@ class DiffSearch:
             if self.read_slice():
                 self._keys_to_emit = iter(sorted(self._states))
             return False
-        keys = [*islice(self._keys_to_emit, _SLICE_KEYS)]
+        keys = [*islice(self._keys_to_emit, limits.STEP_ROWS)]
         self.result.rows += map(self._row, keys)
         return not keys
 

@@ -16,8 +16,6 @@ from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import SearchResult, TimedRevision
 
-_SLICE_CHANGES = 100
-
 
 class TimeSearch:
     """Finds the last revision whose recorded time is at or before the requested time, by binary search.
@@ -93,7 +91,7 @@ class TimeSearch:
                     self._high = revision - 1
                     return
                 self._low = revision
-            if number % _SLICE_CHANGES == 0:
+            if number % limits.STEP_ROWS == 0:
                 yield False
 
     def _latest_time_of(self, revision: int) -> int:

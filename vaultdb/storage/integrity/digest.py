@@ -13,21 +13,20 @@ from __future__ import annotations
 import hashlib
 import struct
 from bisect import bisect_left
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import DATA
+from vaultdb.wire import ipc
 
 _LENGTHS = struct.Struct(">II")
 _REVISION = struct.Struct(">Q")
 _DIGEST_BYTES = 32
 _KEYS_END = DATA + limits.KEYS_END
 _REQUESTS_WAITING_MAX = 16
-_SLICE_KEYS_MAX = 2_000
-_SLICE_BYTES_MAX = 1 * limits.MIB
-"""The most keys and bytes that are hashed in one go, which takes about 2 ms. Requests are served in between."""
 
 
 class StateDigest:
@@ -42,16 +41,16 @@ class StateDigest:
 
     def advance(self) -> bool:
         """Hash the next few keys, and return whether the hash is complete. Raise CorruptData if one cannot be read."""
-        slice_ = self._scan.take(_SLICE_KEYS_MAX, _SLICE_BYTES_MAX)
-        if not slice_:
+        rows = self._scan.take(limits.STEP_ROWS, limits.STEP_BYTES)
+        if not rows:
             self._hash.update(_REVISION.pack(self.position.revision))
             self.close()
             return True
         parts: list[bytes] = []
-        for key, stored in slice_:
+        for key, stored in rows:
             parts += (_LENGTHS.pack(len(key), len(stored)), key, stored)
         self._hash.update(b"".join(parts))
-        self.keys += bisect_left(slice_, (_KEYS_END,))
+        self.keys += bisect_left(rows, (_KEYS_END,))
         return False
 
     def hexdigest(self) -> str:
@@ -74,8 +73,9 @@ class DigestRequest(NamedTuple):
 class DigestQueue:
     """Computes one state hash at a time. All requests that arrived before it started share its result."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
         self._engine = engine
+        self._reply = reply
         self._waiting: list[DigestRequest] = []
         self._served: list[DigestRequest] = []
         self._digest: StateDigest | None = None
@@ -91,19 +91,16 @@ class DigestQueue:
         self._waiting.append(request)
         return True
 
-    def advance(self) -> tuple[list[DigestRequest], StateDigest] | None:
-        """Hash the next few keys, if a hash has been requested. Once it is complete, return it with the requests that
-        it answers. Until then, return None.
-        """
+    def advance(self, _now_ns: int) -> None:
+        """Hash the next few keys, and answer the requests once the hash is complete. `busy` must be true."""
         if self._digest is None:
-            if not self._waiting:
-                return None
             self._digest = StateDigest(self._engine)
             self._served, self._waiting = self._waiting, []
-        if not self._digest.advance():
-            return None
-        finished, self._digest = self._digest, None
-        return self._served, finished
+        if self._digest.advance():
+            digest, self._digest = self._digest, None
+            result = [digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()]
+            for sender, instance_id, batch in self._served:
+                self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
 
     def close(self) -> None:
         """Abandon the hash in progress, and release its snapshot of the database."""

@@ -4,8 +4,8 @@ RocksDB verifies the checksum of every block that it reads, and damage raises Co
 from the kernel's page cache proves nothing, so each file is dropped from it shortly before it is read. Files are
 dropped one at a time, so that most of what clients read stays cached. Blocks in RocksDB's own cache are not read again.
 
-A slice takes about a millisecond at most, and closes its iterator, so that it keeps no old file alive. Tombstones are
-skipped in one go, however, at 0.2 ms for a thousand, until they are compacted (db/tuning.py).
+Each step closes its iterator, so that it keeps no old file alive. A step is short, except that tombstones are skipped
+in one go, at 0.2 ms for a thousand, until they are compacted (db/tuning.py).
 
 The first pass also counts the keys, and so does a later pass if the count has become imprecise (db/key_count.py).
 While a client waits for that count, the pass runs at _COUNT_BYTES_PER_S, even if scrubbing is off or the disk is full.
@@ -23,8 +23,6 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine, TableFile
 from vaultdb.storage.db.key_count import KeyCount
 
-_SLICE_BYTES = 128 * limits.KIB
-_SLICE_KEYS_MAX = 1_000
 _COUNT_BYTES_PER_S = 32 * limits.MIB
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
 """The time from the start of one pass to the start of the next, so that a small database is not read constantly."""
@@ -80,9 +78,9 @@ class Scrubber:
                 self._engine.key_count = KeyCount(is_complete=False)
         self._drop_cached(self._after or b"")
         scan = self._engine.scan_all(self._after)
-        slice_ = scan.take(_SLICE_KEYS_MAX, _SLICE_BYTES)
+        rows = scan.take(limits.STEP_ROWS, limits.STEP_BYTES)
         scan.close()
-        if not slice_:
+        if not rows:
             self._passes += 1
             self._engine.key_count.is_complete = True
             self._finished_ms = wall_ms()
@@ -90,11 +88,11 @@ class Scrubber:
             self.next_ns = max(now_ns, self._pass_started_ns + self._pass_interval_ns)
             return
         if not self._engine.key_count.is_complete:
-            self._engine.key_count.record_existing(slice_)
-        self._after = slice_[-1][0]
-        slice_bytes = sum(len(key) + len(stored) for key, stored in slice_)
-        self._total_bytes += slice_bytes
-        self.next_ns = now_ns + slice_bytes * NS_PER_S // bytes_per_s
+            self._engine.key_count.record_existing(rows)
+        self._after = rows[-1][0]
+        size_bytes = sum(len(key) + len(stored) for key, stored in rows)
+        self._total_bytes += size_bytes
+        self.next_ns = now_ns + size_bytes * NS_PER_S // bytes_per_s
 
     def _drop_cached(self, position: bytes) -> None:
         """Drop from the kernel's page cache the table files that start at or before the key `position`, and the first

@@ -9,13 +9,11 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime import slices
+from vaultdb.storage.background import NEVER_NS, PAUSE_FACTOR
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.integrity.digest import StateDigest
 
-_PAUSE_NS = 50 * NS_PER_MS
-"""The pause after each 2 ms or so of hashing."""
-_NEVER_NS = 1 << 62
 _HASHES_KEPT = 3
 """The number of recent state hashes to report. Nodes finish hashing at different times, so their latest hashes alone
 may not be comparable.
@@ -30,7 +28,7 @@ class StateHasher:
         self._enabled = enabled
         self._digest: StateDigest | None = None
         self._finished: deque[dict[str, Any]] = deque(maxlen=_HASHES_KEPT)
-        self.next_ns = _NEVER_NS
+        self.next_ns = NEVER_NS
         """The time at which `advance` next has work."""
 
     def begin(self, now_ns: int) -> None:
@@ -43,9 +41,11 @@ class StateHasher:
         """Hash the next few keys, if a hash is in progress and its pause is over. Raises CorruptData or IoFailed."""
         if self._digest is None or now_ns < self.next_ns:
             return
-        self.next_ns = now_ns + _PAUSE_NS
-        if self._digest.advance():
-            done, self._digest, self.next_ns = self._digest, None, _NEVER_NS
+        began_ns = slices.clock()
+        is_complete = self._digest.advance()
+        self.next_ns = now_ns + PAUSE_FACTOR * (slices.clock() - began_ns)
+        if is_complete:
+            done, self._digest, self.next_ns = self._digest, None, NEVER_NS
             self._finished.append({"applied_index": done.position.applied_index, "digest": done.hexdigest()})
 
     def statistics(self) -> list[dict[str, Any]]:
@@ -56,4 +56,4 @@ class StateHasher:
         """Abandon the hash in progress, and release its snapshot of the database."""
         if self._digest is not None:
             self._digest.close()
-            self._digest, self.next_ns = None, _NEVER_NS
+            self._digest, self.next_ns = None, NEVER_NS

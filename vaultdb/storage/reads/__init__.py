@@ -2,8 +2,9 @@
 
 Its modules are:
 
-    dispatcher    decodes each request, and answers reads of keys; start here
+    dispatcher    decodes each request, and queues the long ones as jobs; start here
     wait_queue    holds requests until their index is applied
+    values        reads of keys
     scans         pages and counts of key ranges
     usage         keys and bytes by path segment
     polls         long polls for changes, which feed watches

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from vaultdb import limits
 from vaultdb.kv.machine import StateMachine
+from vaultdb.runtime.slices import Scheduler
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
@@ -16,12 +17,12 @@ from vaultdb.storage.integrity.digest import DigestQueue, DigestRequest
 from vaultdb.storage.reads.polls import HistoryPoll, HistoryPolls
 from vaultdb.storage.reads.scans import ScanRequest, ScanScheduler, parse_scan
 from vaultdb.storage.reads.usage import UsageQuery, UsageReader, parse_usage
+from vaultdb.storage.reads.values import ValueReader
 from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
 from vaultdb.wire import ipc
 
-_VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
-
 _Request = ReadRequest | ScanRequest | HistoryQuery | UsageQuery
+_Reader = ValueReader | ScanScheduler | HistoryReader | UsageReader | DigestQueue
 SendReply = Callable[[bytes, list[Any]], None]
 """A function that sends a message to the ZeroMQ peer with the given routing id. A disconnected peer is not an error."""
 
@@ -39,6 +40,7 @@ class ReadDispatcher:
         engine: Engine,
         counters: StorageCounters,
         reply: SendReply,
+        scheduler: Scheduler,
         first_view: int,
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
@@ -47,26 +49,30 @@ class ReadDispatcher:
         keep about `pinned_bytes_max` of memtables in memory, and are dropped while `has_free_space` returns False.
         """
         self._machine = machine
-        self._store = store
         self._history = engine.history
         self._counters = counters
-        self._reply = reply
+        self._scheduler = scheduler
+        self._now_ns = 0
         self._waiting: ReadWaitQueue[_Request] = ReadWaitQueue()
-        self._digests = DigestQueue(engine)
+        self._digests = DigestQueue(engine, reply)
+        self._values = ValueReader(store, counters, reply)
         self._scans = ScanScheduler(engine, counters, reply, first_view, pinned_bytes_max, has_free_space)
         self._history_reader = HistoryReader(engine, reply)
         self._usage = UsageReader(engine, reply)
         self._polls = HistoryPolls(engine, machine, reply)
-
-    @property
-    def busy(self) -> bool:
-        """Whether there is work that can be done right away."""
-        return self._digests.busy or self._scans.busy or self._history_reader.busy or self._usage.busy
+        readers: dict[str, _Reader] = {
+            "large read": self._values,
+            "scan": self._scans,
+            "history query": self._history_reader,
+            "usage query": self._usage,
+            "requested state hash": self._digests,
+        }
+        self._jobs = [(name, reader, partial(self._step, reader)) for name, reader in readers.items()]
 
     @property
     def next_ns(self) -> int | None:
         """The time by which `advance` must be called even if nothing else happens, or None."""
-        return self._polls.next_ns
+        return 0 if self._history_reader.busy else self._polls.next_ns  # queries may have waited for a purge
 
     @property
     def reads_waiting(self) -> int:
@@ -114,24 +120,26 @@ class ReadDispatcher:
         self._polls.advance(now_ns)
 
     def advance(self, now_ns: int) -> None:
-        """Drop expired reads, and do a limited amount of work on one request of each kind that takes long. Call this
-        once in each iteration of the main loop.
+        """Drop what has expired, and queue a job for each kind of long request that has work. Call this before each
+        slice of the scheduler.
         """
+        self._now_ns = now_ns
         self._waiting.sweep(now_ns)
         self._polls.advance(now_ns)
-        self._scans.advance(now_ns)
-        self._history_reader.advance(now_ns)
-        self._usage.advance(now_ns)
-        finished = self._digests.advance()
-        if finished is None:
-            return
-        requesters, digest = finished
-        result = [digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()]
-        for sender, instance_id, batch in requesters:
-            self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
+        self._scans.sweep(now_ns)
+        self._history_reader.sweep(now_ns)
+        for name, reader, job in self._jobs:
+            if reader.busy:
+                self._scheduler.add(name, job)
+
+    def _step(self, reader: _Reader) -> bool:
+        reader.advance(self._now_ns)
+        return not reader.busy
 
     def close(self) -> None:
         """Release all open snapshots of the database. Pending requests are never answered."""
+        for _, _, job in self._jobs:
+            self._scheduler.cancel(job)
         self._digests.close()
         self._scans.close()
         self._history_reader.close()
@@ -157,11 +165,4 @@ class ReadDispatcher:
         elif isinstance(request, UsageQuery):
             self._usage.begin(request)
         else:
-            self._answer(request)
-
-    def _answer(self, read: ReadRequest) -> None:
-        self._counters.reads_total += 1
-        self._counters.read_keys_total += len(read.keys)
-        position = [self._machine.applied_index, self._machine.revision]
-        values = self._store.read_within(_VALUES_BYTES_MAX, read.keys)
-        self._reply(read.sender, [ipc.VALUES, read.instance_id, read.batch, *position, values])
+            self._values.begin(request)

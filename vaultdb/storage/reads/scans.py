@@ -1,7 +1,7 @@
 """Serves SCAN: it returns a page of a key range, or counts its keys, from a snapshot of the database (a "view").
 
-The scans take turns: each iteration of the main loop reads a limited number of rows for one of them. A range of any
-size therefore delays no other request, and takes no more memory than a page. Nearly every page takes a single turn.
+The scans take turns, and each step reads a limited number of rows for one of them. A range of any size therefore delays
+no other request, and takes no more memory than a page.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import count
+from itertools import chain, count
 from typing import Any, NamedTuple
 
 from vaultdb import limits
@@ -33,7 +33,6 @@ _SCANS_MAX = 256
 `limits.VIEWS_MAX` that are kept open between pages.
 """
 PAGE_BYTES = 256 * limits.KIB
-_SLICE_KEYS_MAX = 4_000
 _FILTER_NS = 1_000 * NS_PER_MS
 """The time that a filtered scan may search for one page. It never takes more than half the time to its deadline."""
 _SWEEP_INTERVAL_NS = 250 * NS_PER_MS
@@ -131,10 +130,10 @@ class _RunningScan:
     def _count(self) -> bool:
         at_least = self.scan.revision_at_least
         if at_least:
-            rows, ended = self._take(_SLICE_KEYS_MAX, PAGE_BYTES)
+            rows, ended = self._take(limits.STEP_ROWS, PAGE_BYTES)
             self.count += sum(_revision(stored) >= at_least for _, stored in rows)
             return ended
-        keys, ended = self._view.take_keys(self._low, self._high, _SLICE_KEYS_MAX)
+        keys, ended = self._view.take_keys(self._low, self._high, limits.STEP_ROWS)
         self.count += len(keys)
         if keys:
             self._low = keys[-1] + b"\x00"
@@ -145,10 +144,10 @@ class _RunningScan:
         page is full.
         """
         wanted = self.scan.keys_max - len(self.rows)
-        rows, ended = self._take(min(wanted, _SLICE_KEYS_MAX), PAGE_BYTES - self._rows_bytes)
-        is_full = len(rows) == wanted or len(rows) < _SLICE_KEYS_MAX
-        if self.rows or not (ended or is_full):  # the size only matters for a page of several slices
-            self._rows_bytes += sum(len(key) + len(stored) for key, stored in rows)
+        rows, ended = self._take(min(wanted, limits.STEP_ROWS), PAGE_BYTES - self._rows_bytes)
+        is_full = len(rows) == wanted or len(rows) < limits.STEP_ROWS
+        if self.rows or not (ended or is_full):  # the size only matters for a page of several steps
+            self._rows_bytes += sum(map(len, chain.from_iterable(rows)))
         if self.rows and self._rows_bytes > PAGE_BYTES:  # an oversized row gets a page of its own
             rows, ended, is_full = [], False, True
         self.rows += _page_rows(rows)
@@ -171,7 +170,7 @@ class _RunningScan:
             self.next = (self._high if self._is_reverse else self._low)[len(DATA) :]
             return True
         at_least, keys_only = self.scan.revision_at_least, bool(self.scan.flags & ipc.KEYS_ONLY)
-        rows, ended = self._take(_SLICE_KEYS_MAX, PAGE_BYTES)
+        rows, ended = self._take(limits.STEP_ROWS, PAGE_BYTES)
         for key, stored in rows:
             revision = _revision(stored)
             if revision < at_least:
@@ -250,10 +249,7 @@ class ScanScheduler:
             saved.view.close()
 
     def advance(self, now_ns: int) -> None:
-        """Read a limited number of keys for the next running scan, and drop snapshots that have been idle for too
-        long.
-        """
-        self._sweep(now_ns)
+        """Read a limited number of keys for the next running scan."""
         if not self._running:
             return
         running = self._running.popleft()
@@ -334,7 +330,8 @@ class ScanScheduler:
         self._drop(min(idle, key=lambda saved: saved.used_ns))
         return True
 
-    def _sweep(self, now_ns: int) -> None:
+    def sweep(self, now_ns: int) -> None:
+        """Drop the snapshots that are too old or have been idle for too long."""
         if now_ns < self._next_sweep_ns:
             return
         self._next_sweep_ns = now_ns + _SWEEP_INTERVAL_NS

@@ -3,9 +3,6 @@
 The work of a query is bounded, however many keys there are. It first counts every key, which is all that a small range
 needs. After _EXACT_WORK, it counts only the first keys of each folder and skips the others, and after _WORK_MAX it
 skips the rest of the range. What was skipped is estimated from the sample of keys (db/key_count.py).
-
-Queries take turns with all other requests. A turn is one slice of a fraction of a millisecond, or several slices if the
-other requests take long, so that a query also ends soon on a busy node.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ from typing import Any, NamedTuple
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import VALUE_FIELD
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.key_count import NAME_BYTES_MAX
 from vaultdb.storage.db.layout import DATA, HEADER_BYTES, decode
@@ -27,25 +24,10 @@ _BYTES_PER_WORK = 1 * limits.KIB
 """The number of bytes that count as one unit of a query's work. Reading a key also counts as one unit."""
 _EXACT_WORK = 15_000
 _WORK_MAX = 30_000
-_SLICE_KEYS = 100
-"""The number of keys that are read at a time. Once a query has exceeded its budget for exact counting (_EXACT_WORK), it
-skips the rest of a folder if this many consecutive keys belong to it. A folder is a group of keys with the same next
-path segment.
-"""
-_SLICE_BYTES = _SLICE_KEYS * _BYTES_PER_WORK
 _SAMPLES_MIN = 4
 """The minimum number of sampled keys from which the size of a folder (a group of keys with a common path prefix) is
 estimated. A folder that the query has skipped entirely is not listed if the random sample has fewer of its keys.
 """
-_SLICE_NAMES = 500
-"""The number of sampled keys, or of candidates for the list of the largest folders and keys, that are examined before
-other requests may run.
-"""
-_OTHER_WORK_FACTOR = 4
-"""Each time a query gets to run, it works for 1 / _OTHER_WORK_FACTOR of the time that the process has just spent on
-other things, up to _TURN_NS_MAX.
-"""
-_TURN_NS_MAX = 5 * NS_PER_MS
 _WANTED_NS = 60 * NS_PER_S
 """How long the background scan that builds the sample of keys runs faster, after a query has found the sample
 incomplete.
@@ -99,7 +81,7 @@ class _Tally:
         estimated.
         """
         self._accuracy = ipc.EXACT
-        self.slices = self._run()
+        self.steps = self._run()
         """The query as a generator. It yields after each small piece of work, and returns the fields of the reply."""
 
     def _run(self) -> Generator[None, None, dict[str, Any]]:
@@ -113,8 +95,8 @@ class _Tally:
             self._key_count.wanted_until_ns = self.query.deadline_ns + _WANTED_NS
             is_known = self._is_sampled and len(self.query.prefix) < NAME_BYTES_MAX
             self._accuracy = ipc.AT_LEAST if not is_known else ipc.EXACT if self._weight == 1 else ipc.ESTIMATE
-            for first in range(0, len(self._samples), _SLICE_NAMES):
-                self._estimate(self._samples[first : first + _SLICE_NAMES])
+            for first in range(0, len(self._samples), limits.STEP_ROWS):
+                self._estimate(self._samples[first : first + limits.STEP_ROWS])
                 yield
         return (yield from self._result(counted))
 
@@ -131,9 +113,9 @@ class _Tally:
 
     def _count(self, *, may_skip: bool) -> int:
         """Count the next few keys, and return the units of work done: one for each key and for each _BYTES_PER_WORK
-        read. With `may_skip`, the rest of a large folder is skipped.
+        read. With `may_skip`, the rest of a folder is skipped if all of these keys belong to it.
         """
-        rows, ended = self.view.take(DATA + self._next, DATA + self._end, _SLICE_KEYS, _SLICE_BYTES)
+        rows, ended = self.view.take(DATA + self._next, DATA + self._end, limits.STEP_ROWS, limits.STEP_BYTES)
         key, name, read_bytes = b"", b"", 0
         for row, stored in rows:
             key = row[len(DATA) :]
@@ -178,8 +160,8 @@ class _Tally:
             found = {name for name, samples in self._estimated.items() if samples >= samples_min} - unfinished
             unfinished |= found
             listed, candidates = [], [*counted, *sorted(found)]
-            for first in range(0, len(candidates), _SLICE_NAMES):
-                listed += candidates[first : first + _SLICE_NAMES]
+            for first in range(0, len(candidates), limits.STEP_ROWS):
+                listed += candidates[first : first + limits.STEP_ROWS]
                 listed = sorted(listed, key=self._bytes.__getitem__, reverse=True)[: query.limit]
                 yield
         return {
@@ -212,7 +194,6 @@ class UsageReader:
         """The queries in progress. The queue needs no limit, because the api process limits how many it sends at
         once.
         """
-        self._turn_ended_ns = 0
 
     @property
     def busy(self) -> bool:
@@ -221,12 +202,10 @@ class UsageReader:
 
     def begin(self, query: UsageQuery) -> None:
         """Start a query whose `min_index` and `min_revision` have been applied."""
-        if not self._running:
-            self._turn_ended_ns = monotonic_ns()
         self._running.append(_Tally(self._engine, query))
 
     def advance(self, now_ns: int) -> None:
-        """Work on the next query for a few milliseconds at most. A query whose deadline has passed is dropped."""
+        """Do one step of the next query. A query whose deadline has passed is dropped."""
         if not self._running:
             return
         tally = self._running.popleft()
@@ -234,17 +213,12 @@ class UsageReader:
         if query.deadline_ns <= now_ns:
             tally.view.close()
             return
-        began_ns = monotonic_ns()
-        end_ns = began_ns + min(_TURN_NS_MAX, (began_ns - self._turn_ended_ns) // _OTHER_WORK_FACTOR)
         try:
-            next(tally.slices)
-            while monotonic_ns() < end_ns:
-                next(tally.slices)
+            next(tally.steps)
         except StopIteration as end:
             self._reply(query.sender, [ipc.SPACE_REPLY, query.instance_id, query.batch, end.value])
         else:
             self._running.append(tally)
-        self._turn_ended_ns = monotonic_ns()
 
     def close(self) -> None:
         """Release the database snapshots of the running queries, which are never answered."""
