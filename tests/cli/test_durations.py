@@ -25,7 +25,7 @@ def test_a_plain_number_has_the_unit_of_its_option(unit: str, text: str, seconds
 
 @pytest.mark.parametrize("text", ["", "2", "2x", "h", "-2h", "1m1h", "²h"])
 def test_anything_else_is_refused(text: str) -> None:
-    with pytest.raises(click.BadParameter, match="is not a duration; write it like"):
+    with pytest.raises(click.BadParameter, match="is not a duration; use a value such as"):
         Duration(None).convert(text, None, None)
 
 

@@ -46,7 +46,7 @@ def reported_data_dir(result: Result) -> str:
     """Return the data directory in which `status` looked for a cluster."""
     assert result.exit_code == 1, result.stderr
     first, _how_to_start = result.stdout.splitlines()
-    return first.removeprefix("Nothing is running on ").removesuffix(" on this machine.")
+    return first.removeprefix("Nothing is running on this machine with the data directory ").removesuffix(".")
 
 
 def test_without_a_configuration_the_data_is_in_the_users_folder(
@@ -93,7 +93,7 @@ def test_config_init_writes_the_default_configuration(run: Run, home: Path) -> N
     """Promise: the written file points to the same data as the default configuration, and keeps all its comments."""
     written = run("config", "init")
     assert written.exit_code == 0, written.stderr
-    assert written.stdout.endswith("To start them: vaultdb start\n")
+    assert written.stdout.endswith("To start the cluster: vaultdb start\n")
     assert str(home) in written.stdout
     assert config.load("config/local.toml", environment={}) == defaults.load()
     comments = Path("config/local.toml").read_text().count("#")
@@ -148,7 +148,7 @@ def test_config_init_makes_a_secure_cluster_and_says_what_to_copy_where(run: Run
     written = run("config", "init", "--hosts", "vault0,10.0.0.7", "--secure")
     assert written.exit_code == 0, written.stderr
     assert written.stdout.splitlines()[3:] == [
-        "Before that, copy the certificates and keys to the same place next to the configuration:",
+        "First copy the certificates and keys, keeping their paths relative to the configuration file:",
         "  every host, first: config/keys/ca.crt config/keys/peers",
         "  vault0: config/keys/node0.crt config/keys/node0.key config/keys/node0.peer-key",
         "  10.0.0.7: config/keys/node1.crt config/keys/node1.key config/keys/node1.peer-key",
@@ -156,7 +156,8 @@ def test_config_init_makes_a_secure_cluster_and_says_what_to_copy_where(run: Run
         "  clients: config/keys/ca.crt, for --cacert or the variable VAULTDB_CACERT",
         "Keep config/keys/ca.key, which signs new certificates, and do not copy it anywhere.",
         "On each host, these files must belong to the user that runs the node and the monitor.",
-        "Also keep config/keys/token, the token that has every right. `vaultdb token create` makes others.",
+        "Also keep the root token, config/keys/token, which has all rights. Create other tokens with"
+        " `vaultdb token create`.",
     ]
     keys = Path("config/keys")
     assert all(path.stat().st_mode & 0o077 == 0 for path in keys.glob("*key"))
@@ -179,13 +180,13 @@ def test_config_init_makes_keys_for_this_machine(run: Run) -> None:
 
 
 def test_config_keys_refuses_invalid_requests(run: Run) -> None:
-    assert "does not name all the files" in run("config", "keys").stderr
+    assert "must all be set" in run("config", "keys").stderr
     assert run("config", "init", "--secure").exit_code == 0
-    assert "has no node 'node9'; name its host with --host" in run("config", "keys", "node9").stderr
+    assert "has no node 'node9'; specify its host with --host" in run("config", "keys", "node9").stderr
     assert run("config", "keys", "node9", "--host", "vault9").exit_code == 0
     assert "exactly one NODE" in run("config", "keys", "--host", "vault9").stderr
     Path("config/keys/ca.key").write_text("no key")
-    assert "are not a certificate and its key in PEM" in run("config", "keys").stderr
+    assert "must be a certificate and its private key" in run("config", "keys").stderr
 
 
 def test_a_second_ca_is_trusted_alongside_the_first(run: Run) -> None:

@@ -140,7 +140,7 @@ def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, r
         other.status["version"] = "0.0.1"
         _, checks = run_doctor("node0")
         assert [checks["clocks"][field] for field in ("verdict", "command", "host")] == ["ok", None, None]
-        assert checks["release"]["text"].startswith("node1 runs 0.0.1, and ")
+        assert checks["release"]["text"].startswith("node1 runs 0.0.1, but ")
         other.status["api"] = {"time_ms": 1_000}
         _, checks = run_doctor("node0")
         assert checks["clocks"]["verdict"] == "warning"
@@ -160,7 +160,9 @@ def test_a_node_of_another_user_is_not_mistaken_for_stopped(
         lock.release()
     owner = pwd.getpwuid(os.getuid()).pw_name
     assert checks["ports"]["verdict"] == "warning"
-    assert checks["ports"]["text"] == f"this user cannot see which of these run: node1; check as the user {owner}"
+    assert (
+        checks["ports"]["text"] == f"this user cannot determine the state of node1; run this check as the user {owner}"
+    )
     assert checks["ports"]["command"].startswith(f"sudo -u {owner} ")
 
 
@@ -172,7 +174,9 @@ def test_an_inaccessible_data_directory_is_reported_as_a_check(
     with closed(cluster, config.data_path):
         status, checks = run_doctor()
     assert (status, checks["data"]["verdict"]) == (1, "error")
-    assert checks["data"]["text"].startswith(f"{config.data_path} cannot be read: Permission denied; check as ")
+    assert checks["data"]["text"].startswith(
+        f"{config.data_path} cannot be read: Permission denied; run this check as "
+    )
     assert checks["data"]["command"].startswith("sudo -u ")
     assert {"configuration", "memory", "release"} < checks.keys()
 
@@ -181,9 +185,7 @@ def test_arm_is_mentioned(run_doctor: Examine, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     status, checks = run_doctor()
     assert (status, checks["processor"]["verdict"]) == (0, "warning")
-    assert checks["processor"]["text"].startswith(
-        "aarch64 is not x86-64, so the api uses neither the cache nor a lease"
-    )
+    assert checks["processor"]["text"].startswith("aarch64 is not x86-64, so local reads are disabled")
 
 
 def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, run_doctor: Examine) -> None:

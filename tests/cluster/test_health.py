@@ -128,7 +128,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
     wrong = replace(config.nodes[0], id=7, name="other")
     start(wrong, membership([wrong]))
     seen = discovery.discover(config).nodes[0]
-    assert (seen.answer, str(seen.error)) == (None, "other of the cluster 'local' answers at its address")
+    assert (seen.answer, str(seen.error)) == (None, "its address is in use by other of the cluster 'local'")
 
 
 @pytest.mark.parametrize(
@@ -246,7 +246,7 @@ def test_a_cluster_with_other_data_on_these_ports_is_named(
     config: Config, start: Nodes, run: Run, command: str
 ) -> None:
     start(config.nodes[0], membership(config.nodes))
-    assert f"Something else listens on 127.0.0.1:{config.nodes[0].http_port}" in run(*command.split()).output
+    assert f"Another process is listening on 127.0.0.1:{config.nodes[0].http_port}" in run(*command.split()).output
     other = replace(config, data_dir=f"{config.data_path}2")
     launch_here(other)
     assert f"To use it, add --data {other.data_path}" in run(*command.split()).output

@@ -165,7 +165,7 @@ def test_ports_of_the_configuration_are_refused(config: Config, cluster: FakeMem
     taken = config.nodes[2]
     with pytest.raises(ConfigInvalid) as error:
         joining.join(config, "extra", wanted_ports() | {"peer_port": taken.http_port}, cluster)
-    assert error.value.faults == [f"peer_port {taken.http_port} is the http_port of node2 in the configuration"]
+    assert error.value.faults == [f"peer_port {taken.http_port} is already the http_port of node2 in the configuration"]
     assert cluster.admin_requests == []
 
 
@@ -207,7 +207,7 @@ def test_an_interrupted_join_is_completed(config: Config, cluster: FakeMembers) 
     """Promise: if the node was added but the reply was lost, repeating the command does not add it twice."""
     ports = wanted_ports()
     cluster.failure_after = Unknown("no answer came in time")
-    with pytest.raises(Unknown, match="run the same command again to find out"):
+    with pytest.raises(Unknown, match="run the same command again to check"):
         joining.join(config, "extra", ports, cluster)
     with pytest.raises(ChangeRefused, match="is already a member"):
         joining.join(config, "extra", wanted_ports(), cluster)
@@ -228,7 +228,7 @@ def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config
 def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembers) -> None:
     """Promise: a new node never adopts a log that an earlier node left in its directory."""
     (config.data_path / "extra" / "log").mkdir(parents=True)
-    with pytest.raises(WrongIdentity, match="has the log of a node that did not join; empty it first"):
+    with pytest.raises(WrongIdentity, match="a node that was not created with --join; empty it first"):
         joining.join(config, "extra", wanted_ports(), cluster)
     assert cluster.admin_requests == []
 
@@ -249,7 +249,7 @@ def test_a_member_with_an_unknown_address_is_skipped(config: Config, cluster: Fa
 
 def test_the_stored_identity_is_validated_against_the_options(config: Config, cluster: FakeMembers) -> None:
     node = joining.join(config, "extra", wanted_ports(), cluster)
-    with pytest.raises(ConfigInvalid, match="http_port 1 is not"):
+    with pytest.raises(ConfigInvalid, match="http_port is 1, but the node joined with"):
         joining.join(config, "extra", {"http_port": 1}, cluster)
     cluster.cluster_id = "00" * 16
     with pytest.raises(WrongIdentity, match="belongs to a different cluster"):
@@ -260,7 +260,7 @@ def test_the_stored_identity_is_validated_against_the_options(config: Config, cl
         joining.join(config, "extra", {}, cluster)
     for damage in ("", "[]", "{}", '{"me": 1}'):
         node.identity_path.write_text(damage)
-        with pytest.raises(WrongIdentity, match="is not the identity of a joined node"):
+        with pytest.raises(WrongIdentity, match="is not a valid node identity file"):
             joining.join(config, "extra", {}, cluster)
 
 

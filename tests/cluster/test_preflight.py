@@ -104,7 +104,7 @@ def test_a_node_that_has_only_waited_has_no_data(config: Config) -> None:
     founder = WriteAheadLog(config.data_path / "node1" / "log", "local", 1, NOBODY_YET)
     begin_log(founder, Membership((1,)))
     founder.close()
-    with pytest.raises(WrongIdentity, match="has data of node1, but none of node0"):
+    with pytest.raises(WrongIdentity, match="contains data for node1, but not for node0"):
         preflight.check_data_complete(config)
     begin_log(waited := WriteAheadLog(config.node(0).log_dir, "local", 0, NOBODY_YET), Membership((0, 1)))
     waited.close()

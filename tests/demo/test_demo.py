@@ -29,9 +29,9 @@ def test_the_data_set_is_whole() -> None:
 
 def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cluster: LocalCluster) -> None:
     done = fresh_cluster.launch("demo", "--days", "100")
-    assert "All 2,000 prices are there" in done.stdout
+    assert "All 2,000 prices are present" in done.stdout
     output = " ".join(done.stdout.split())
-    assert "each once, and all 20 positions are exact" in output
+    assert "each exactly once, and all 20 positions are correct" in output
     assert "All 5 nodes hold the same" in output
 
 

@@ -14,7 +14,7 @@ _RANDOM_ID = r"(?<!\w)[0-9a-f]{12,}(?!\w)"
 _PATH = r"/(?:srv|var/lib)/vaultdb|/backups"
 _HASH = r"(?<!\w)[0-9a-f]{4}(?=…)"
 _NUMBER = r"\d[\d,.:TZ-]*(?: [KM]iB)?"
-_IN_DOUBT = r"It is not known whether the last [^.]* committed\.|All of it was committed\."
+_IN_DOUBT = r"It is not known whether the last [^.]* committed\.|All entries were committed\."
 """Either message may be correct for the end of a log."""
 _HEADERS = re.compile(r"HTTP/[\d.]+ ")
 

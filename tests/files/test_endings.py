@@ -150,7 +150,7 @@ def test_a_late_resume_does_not_overwrite_newer_values(cluster: Cluster, tmp_pat
     age_journals(tmp_path, hours=25)
     for options in ([], ["--resume"]):
         errors = run("import", "rows.csv", *options, status=1).stderr
-        assert "too long ago for --resume" in errors
+        assert "too old to resume" in errors
     assert not cluster.written
     run("import", "rows.csv", "--restart")
     assert len(cluster.written) == 1
@@ -173,13 +173,13 @@ def test_resuming_an_unknown_import_writes_nothing(cluster: Cluster) -> None:
 
 def test_without_a_cluster_an_import_ends_before_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     def unreachable(*_: object) -> None:
-        raise Unavailable("no node answers")
+        raise Unavailable("no node is responding")
 
     monkeypatch.setattr(common, "open_store", unreachable)
     stdin = io.BytesIO(b"key,value\na,1\n")
     result = CliRunner().invoke(cli, ["import", "-"], input=stdin, obj=Setting())
     assert (result.exit_code, stdin.tell()) == (1, 0)
-    assert "no node answers" in result.stderr
+    assert "no node is responding" in result.stderr
     run("import", "-", "--check", stdin="key,value\na,1\n")
 
 

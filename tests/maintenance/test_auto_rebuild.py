@@ -74,4 +74,4 @@ def test_there_must_be_disk_space_for_the_old_and_the_new_data(
     monkeypatch.setattr(disks, "free_bytes", free_bytes)
     with (config.node(2).log_dir / "0000000000000002.log").open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, 2_000_000)
-    assert_refused(config, cluster, "no room for new data beside the damaged")
+    assert_refused(config, cluster, "not enough disk space for a new copy")

@@ -207,7 +207,7 @@ def test_a_backup_works_on_a_volume_without_permission_support(
 
 def test_a_file_that_appears_during_a_backup_stays(original: Path, existing: Path) -> None:
     data = tar_of(original)
-    with pytest.raises(Unavailable, match="something else was created"):
+    with pytest.raises(Unavailable, match="another process wrote to"):
         backup.receive(io.BytesIO(data), len(data), existing, lambda _: (existing / "mine").touch())
     assert disks.names_in(existing) == {"mine"}
 
@@ -247,7 +247,7 @@ def test_an_unusable_target_is_refused_before_a_node_is_asked(
     for name, fault in (
         ("link", "link is a link to unmounted, which does not exist"),
         ("link/monday", "link is a link to unmounted, which does not exist"),
-        ("file/monday", "file is no directory"),
+        ("file/monday", "file is not a directory"),
         ("new/monday", f"{tmp_path} is not writable"),
     ):
         assert fault in command(config, "backup", str(tmp_path / name)).output
@@ -315,7 +315,7 @@ def test_a_broken_connection_leaves_nothing(original: Path, tmp_path: Path, erro
                 raise error
             return super().read(size)
 
-    with pytest.raises(Unavailable, match="broke off"):
+    with pytest.raises(Unavailable, match="was interrupted after"):
         backup.receive(Broken(data), len(data), tmp_path / "b", ignore)
     assert_nothing_is_left(tmp_path / "b")
 
@@ -434,7 +434,7 @@ def test_an_occupied_target_is_refused_and_left_unchanged(original: Path, tmp_pa
     (tmp_path / "other.partial").mkdir()
     for name, phrase in (
         ("full", "is not empty"),
-        ("file", "is no directory"),
+        ("file", "is not a directory"),
         ("other", "is in progress or was interrupted"),
     ):
         with pytest.raises(Unavailable, match=phrase):
@@ -726,7 +726,7 @@ def test_existing_data_is_refused_and_left_unchanged(original: Path, config: Con
     mine = config.node(2).data_dir / "mine"
     mine.parent.mkdir(parents=True)
     mine.write_text("mine")
-    with pytest.raises(Unavailable, match=r"there is data already: .*node2"):
+    with pytest.raises(Unavailable, match=r"data already exists in .*node2"):
         restore.restore(config, original, verify.load(original), 10, ignore)
     assert mine.read_text() == "mine"
     assert not config.node(0).data_dir.exists()
@@ -841,7 +841,7 @@ def command(config: Config, *arguments: str) -> Result:
 def test_verify_prints_the_state_and_its_exit_status(source: Path, config: Config) -> None:
     good = command(config, "backup", "verify", str(source))
     assert good.exit_code == 0, good.output
-    assert "is intact: 500 keys, revision 39, index 40, of 2026-01-02T03:04:05Z; state hash" in good.output
+    assert "is intact: 500 keys, revision 39, index 40, as of 2026-01-02T03:04:05Z; state hash" in good.output
     flip(tables_of(source)[0])
     bad = command(config, "backup", "verify", str(source))
     assert bad.exit_code == 1
@@ -869,7 +869,7 @@ def test_restore_prints_the_next_steps(original: Path, config: Config) -> None:
     assert "The next revision is 1000000040. You can start the new cluster now" in done.output
     again = command(config, "restore", str(original))
     assert again.exit_code == 1
-    assert "there is data already" in again.output
+    assert "data already exists" in again.output
 
 
 def test_restore_refuses_data_that_was_damaged_before_the_backup(
@@ -956,7 +956,7 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
     assert one.exit_code == 0, one.output
     assert [path.name for path in config.data_path.iterdir() if path.is_dir()] == ["node1"]
     again = command(config, "restore", str(original), "--node", "node1")
-    assert "there is data already" in again.output
+    assert "data already exists" in again.output
     rest = command(config, "restore", str(original), "--node", "node0", "--node", "node2")
     assert rest.exit_code == 0, rest.output
     contexts = set()
@@ -974,16 +974,16 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
         (("backup",), 2, "Usage"),
         (("backup", "create"), 2, "Missing argument 'DIR'"),
         (("backup", "verify"), 2, "Missing argument 'DIR'"),
-        (("backup", "verify", "/nowhere"), 1, "there is no backup /nowhere"),
+        (("backup", "verify", "/nowhere"), 1, "there is no backup at /nowhere"),
         (("backup", "/nowhere/b", "--node", "node9"), 1, "there is no node 'node9'"),
         (("backup", "/nowhere/b"), 1, "no node could start a backup"),
-        (("backup", "/dev/null"), 1, "is no directory"),
+        (("backup", "/dev/null"), 1, "is not a directory"),
         (("backup", "/etc"), 1, "is not empty"),
         (("backup", "/tmp/" + "x" * 300), 1, f"/tmp/{'x' * 300}: File name too long"),
         (("backup", "verify", "x" * 300), 1, f"{'x' * 300}: File name too long"),
         (("restore", "x" * 300), 1, f"{'x' * 300}: File name too long"),
         (("restore",), 2, "Missing argument 'DIR|ARCHIVE'"),
-        (("restore", "/nowhere"), 1, "there is no backup /nowhere"),
+        (("restore", "/nowhere"), 1, "there is no backup at /nowhere"),
         (("restore", "/etc"), 1, "has no manifest.json"),
         (("restore", "/etc", "--bump-revisions", "0"), 2, "0 is not in the range"),
         (("restore", "/etc", "--bump-revisions", "many"), 2, "not a valid integer"),
@@ -1021,8 +1021,8 @@ def test_a_complete_backup_succeeds_even_if_inspecting_it_fails(
     monkeypatch.setattr(inspection, "keys_estimate", no_room)
     done = command(config, "backup", str(tmp_path / "b"))
     assert done.exit_code == 0, done.output
-    assert "revision 39, index 40, of 2026-01-02T03:04:05Z" in done.output
-    assert "keys not read" in done.output
+    assert "revision 39, index 40, as of 2026-01-02T03:04:05Z" in done.output
+    assert "keys not verified" in done.output
 
 
 # The choice of the node that makes the backup.
@@ -1079,4 +1079,4 @@ def test_a_local_backup_says_so_if_the_node_does_not_report_its_log(
     monkeypatch.setattr("vaultdb.cluster.view.fetch", lambda *_: {"consensus": None})
     monkeypatch.setattr("vaultdb.cli.admin.backup._receive", lambda *_: 40)
     done = command(config, "backup", "--local", "--node", "node1", str(tmp_path / "backup"))
-    assert "may have more. To be sure, stop node1" in done.output
+    assert "may contain later writes. To include them, stop node1" in done.output

@@ -211,7 +211,7 @@ def test_the_node_is_not_removed_if_its_data_cannot_be_moved_aside(config: Confi
         shutil.copytree(directory, disk, dirs_exist_ok=True)
         shutil.rmtree(directory)
         directory.symlink_to(disk)
-        with pytest.raises(Unavailable, match="is on another disk than"):
+        with pytest.raises(Unavailable, match="is on a different disk from"):
             run(config, cluster)
     assert cluster.admin_requests == []
 
@@ -235,7 +235,7 @@ def test_the_other_nodes_must_form_a_quorum(connected: tuple[bool, ...], roles: 
         {"id": i, "name": f"node{i}", "connected": connected[i], "role": words[role]} for i, role in enumerate(roles)
     ]
     document: Document = {"leader": 0, "members": rows}
-    with contextlib.nullcontext() if is_possible else pytest.raises(Unavailable, match="are needed to decide"):
+    with contextlib.nullcontext() if is_possible else pytest.raises(Unavailable, match="but a quorum requires"):
         rebuild.check_possible(document, rows[2], force=True)
 
 
@@ -261,7 +261,7 @@ def test_a_leader_is_rebuilt_by_force_only(config: Config, cluster: Members, mon
     cluster.leader = 2
     cluster.rows[2]["connected"] = True
     runs_here(monkeypatch, cluster.rows[2])
-    with pytest.raises(Unavailable, match="node2 leads, so its disk works"):
+    with pytest.raises(Unavailable, match="node2 is the leader, so its disk appears to work"):
         run(config, cluster)
     assert cluster.admin_requests == []
     assert config.node(2).log_dir.exists()
@@ -308,7 +308,7 @@ def test_waiting_for_a_node_that_does_not_come_up_times_out(config: Config, clus
             row["caught_up"] &= row["id"] != 2
 
     cluster._apply = added_but_never_caught_up  # type: ignore[method-assign]
-    with pytest.raises(Unavailable, match=r"stands at index \d+, for .* again to resume"):
+    with pytest.raises(Unavailable, match=r"no progress .* still at index \d+.* again to resume"):
         run(config, cluster)
     cluster.rows[-1]["caught_up"] = True
     run(config, cluster)
@@ -321,7 +321,7 @@ def test_a_concurrent_removal_of_the_node_ends_the_rebuild(config: Config, clust
 
     failpoints.armed["rebuild.identified"] = remove
     try:
-        with pytest.raises(ChangeRefused, match="somebody has removed it"):
+        with pytest.raises(ChangeRefused, match="was removed from the cluster"):
             run(config, cluster)
     finally:
         del failpoints.armed["rebuild.identified"]
@@ -330,7 +330,7 @@ def test_a_concurrent_removal_of_the_node_ends_the_rebuild(config: Config, clust
 @pytest.mark.parametrize("text", ["", "nonsense", "{}", '{"me": 3, "aside": "x", "votes": true}', "[" * 9_000])
 def test_a_malformed_plan_reports_a_one_line_error(config: Config, cluster: Members, text: str) -> None:
     (config.data_path / "node2.rebuild.json").write_text(text)
-    with pytest.raises(Unavailable, match="is no plan of a rebuild"):
+    with pytest.raises(Unavailable, match="is not a valid rebuild plan"):
         run(config, cluster)
     assert cluster.admin_requests == []
 
@@ -338,7 +338,7 @@ def test_a_malformed_plan_reports_a_one_line_error(config: Config, cluster: Memb
 def test_a_plan_cannot_name_a_path_outside_the_data_directory(config: Config, cluster: Members) -> None:
     plan = a_plan(config, aside="../outside")
     (config.data_path / "node2.rebuild.json").write_text(json.dumps(plan))
-    with pytest.raises(Unavailable, match="is no plan of a rebuild"):
+    with pytest.raises(Unavailable, match="is not a valid rebuild plan"):
         run(config, cluster)
     assert not (config.data_path.parent / "outside").exists()
 
@@ -382,7 +382,7 @@ def test_rerunning_the_command_resumes_the_rebuild(config: Config, cluster: Memb
     finally:
         del failpoints.armed[f"rebuild.{point}"]
     output = run(config, cluster)
-    assert "goes on" in output[0]
+    assert "Resuming" in output[0]
     assert_rebuilt(config, cluster)
     assert not config.node(2).log_dir.exists()
     kinds = [change["change"] for change in cluster.admin_requests]
@@ -464,7 +464,7 @@ def test_the_quorum_is_counted_again_before_the_removal(config: Config, cluster:
     failpoints.armed["rebuild.planned"] = lose_one
     try:
         for _ in range(2):
-            with pytest.raises(Unavailable, match="are needed to decide"):
+            with pytest.raises(Unavailable, match="but a quorum requires"):
                 run(config, cluster)
     finally:
         del failpoints.armed["rebuild.planned"]
@@ -489,7 +489,7 @@ def test_a_plan_from_earlier_damage_is_recreated(config: Config, cluster: Member
     """
     leave_plan(config, incarnation="00ee", moved=moved)
     output = run(config, cluster)
-    assert not any("goes on" in line for line in output)
+    assert not any("Resuming" in line for line in output)
     assert cluster.admin_requests[0] == REMOVED
     (config.data_path / "node2.damaged-1").rmdir()
     assert_rebuilt(config, cluster)

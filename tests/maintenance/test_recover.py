@@ -90,7 +90,7 @@ def test_a_survivor_becomes_a_new_cluster_with_all_its_data(config: Config) -> N
     done = recover(config, source)
     assert done.exit_code == 0, done.output
     assert "the last entry has term 2 and index 60" in done.output
-    assert "has everything up to index 60 (revision 60)" in done.output
+    assert "up to index 60 (revision 60)" in done.output
     assert "the last 15 entries were committed" in done.output
     assert f"the next revision is {BUMP + 61}" in done.output
     found = values_in(source / "db")
@@ -134,7 +134,7 @@ def test_the_less_up_to_date_survivor_is_refused(config: Config) -> None:
     before = content_of(config.data_path)
     refused = recover(config, longer)
     assert refused.exit_code == 1
-    assert f"{newer} has more: its last entry has term 3 and index 50" in refused.output
+    assert f"{newer} has newer data: its last entry has term 3 and index 50" in refused.output
     assert content_of(config.data_path).keys() - before.keys() == set(), "something was begun"
     done = recover(config, newer)
     assert done.exit_code == 0, done.output
@@ -150,7 +150,7 @@ def test_a_survivor_in_another_place_is_compared_too(config: Config, tmp_path: P
     copy = leave(config, 4, LOG, applied=20).rename(tmp_path / "from-node4")
     refused = recover(config, shorter, "--other", str(copy))
     assert refused.exit_code == 1
-    assert f"{copy} has more" in refused.output
+    assert f"{copy} has newer data" in refused.output
     done = recover(config, copy, "--other", str(shorter))
     assert done.exit_code == 0, done.output
     assert len(values_in(config.node(4).database_dir)) == 60
@@ -164,7 +164,7 @@ def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
         source = leave(config, node, LOG, applied=60)
     refused = recover(config, source, "--yes")
     assert refused.exit_code == 1
-    assert "3 of the 5 voters are left, which is a majority: start them" in refused.output
+    assert "3 of the 5 voters are left, which is a majority. Start them" in refused.output
 
 
 def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> None:
@@ -174,7 +174,7 @@ def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> N
     assert recover(config, config.node(4).data_dir).exit_code == 0
     [old] = config.data_path.glob("node3.old-*")
     refused = recover(config, old, "--yes")
-    assert f"{config.node(4).data_dir} belongs to another cluster of this name" in refused.output
+    assert f"{config.node(4).data_dir} belongs to another cluster with the same name" in refused.output
     assert not config.node(3).data_dir.exists()
 
 
@@ -201,7 +201,7 @@ def test_empty_nodes_that_were_started_in_place_of_the_lost_ones_do_not_count(co
         WriteAheadLog(empty.log_dir, config.cluster.name, node, NOBODY_YET).close()
     refused = recover(config, empty.data_dir, "--yes")
     assert refused.exit_code == 1
-    assert f"{empty.data_dir} has nothing in its log" in refused.output
+    assert f"{empty.data_dir} is empty" in refused.output
     done = recover(config, leave(config, 3, LOG, applied=40))
     assert done.exit_code == 0, done.output
     assert len(old_directories(config)) == 1
@@ -234,13 +234,13 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
     newest = max((damaged / "log").iterdir())
     newest.write_bytes(newest.read_bytes()[:40] + b"?" + newest.read_bytes()[41:])
     for directory, options, phrase in (
-        (tmp_path / "none", (), "is no data directory of a node"),
-        (tmp_path, (), "holds no log"),
-        (config.data_path, (), "is no data directory of a node"),
+        (tmp_path / "none", (), "is not a node's data directory"),
+        (tmp_path, (), "contains no log"),
+        (config.data_path, (), "is not a node's data directory"),
         (source, ("--set", "cluster.name=other"), "belongs to the cluster 'local', not to 'other'"),
         (source, ("--node", "node9"), "set --node to one of node0, node1"),
-        (source, ("--node", "node2"), "there is data already"),
-        (source, ("--other", str(tmp_path / "none")), "is no data directory of a node"),
+        (source, ("--node", "node2"), "data already exists"),
+        (source, ("--other", str(tmp_path / "none")), "is not a node's data directory"),
         (damaged, ("--data", str(tmp_path / "new")), "is damaged"),
     ):
         refused = recover(config, directory, "--yes", *options)
@@ -275,7 +275,7 @@ def refusal(config: Config, *options: str) -> str:
 
 def test_running_survivors_are_compared(config: Config, running: FakeNode) -> None:
     running.status["consensus"]["stable_index"] = 61
-    assert "node4 (running) has more: its last entry has term 2 and index 61" in refusal(config)
+    assert "node4 (running) has newer data: its last entry has term 2 and index 61" in refusal(config)
     running.status["consensus"]["stable_index"] = 60
     done = recover(config, config.node(3).data_dir)
     assert done.exit_code == 0, done.output
@@ -291,7 +291,7 @@ def test_a_cluster_that_works_is_not_recovered(
     running.status["consensus"]["membership"]["cluster_id"] = "cd" * 16
     with monkeypatch.context() as remote:
         remote.setattr(discovery, "may_run_elsewhere", lambda _config: True)
-        assert "node4 serves in another cluster of this name" in refusal(config)
+        assert "node4 is running in another cluster with the same name" in refusal(config)
     assert recover(config, config.node(3).data_dir).exit_code == 0, "an unrelated local cluster has these ports"
 
 
@@ -308,7 +308,7 @@ def test_an_incomplete_status_stops_the_recovery_unless_the_node_is_empty(config
     del running.status["consensus"]["last_term"]
     assert "its release does not report the term of its last entry" in refusal(config)
     running.status["consensus"] = None
-    assert "its consensus process does not answer" in refusal(config)
+    assert "its consensus process is not responding" in refusal(config)
     running.problem = 503, {"detail": "no leader", "awaits_cluster": True}
     assert recover(config, config.node(3).data_dir).exit_code == 0
 
@@ -332,13 +332,13 @@ def test_members_outside_the_configuration_are_checked(config: Config, running: 
     else:
         running.status["consensus"]["membership"] = members_of(members)
     with closing(leaderless(members[-1], members, 61)):
-        assert "node7 (running) has more" in refusal(config)
+        assert "node7 (running) has newer data" in refusal(config)
 
 
 @pytest.mark.usefixtures("running")
 def test_an_old_copy_of_a_running_node_is_refused(config: Config) -> None:
     with closing(leaderless(config.nodes[3], config.nodes, 61)):
-        assert "node3 (running) has more" in refusal(config)
+        assert "node3 (running) has newer data" in refusal(config)
 
 
 def test_a_cluster_that_returns_during_the_prompt_is_not_recovered(
@@ -352,7 +352,7 @@ def test_a_cluster_that_returns_during_the_prompt_is_not_recovered(
 def test_survivors_next_to_the_source_are_compared_with_another_data_option(config: Config, tmp_path: Path) -> None:
     leave(config, 3, LOG[:50], applied=20)
     newer = leave(config, 4, LOG, applied=20)
-    assert f"{newer} has more" in refusal(config, "--data", str(tmp_path / "new"))
+    assert f"{newer} has newer data" in refusal(config, "--data", str(tmp_path / "new"))
 
 
 def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
@@ -423,7 +423,7 @@ def test_a_recovery_killed_near_its_end_resumes(config: Config, monkeypatch: pyt
     with pytest.raises(Killed):
         recover(config, source, "--yes")
     monkeypatch.delitem(failpoints.armed, point)
-    with pytest.raises(WrongIdentity, match="give the same `recover` again"):
+    with pytest.raises(WrongIdentity, match="run the same `recover` command again"):
         preflight.check(config)
     assert_recovered(config, source, before)
 
@@ -526,7 +526,7 @@ def test_a_stopped_node_is_backed_up_without_the_others(config: Config, tmp_path
     done = back_up(config, str(tmp_path / "b"))
     assert done.exit_code == 0, done.output
     assert "60 keys" in done.output
-    assert f"This is everything that {source} has, up to term 2, index 60." in done.output
+    assert f"The backup contains all data of {source}, up to term 2, index 60." in done.output
     assert "the last 15 entries were committed. Later writes may exist on other nodes." in done.output
     assert content_of(source) == before
     shutil.rmtree(config.data_path)
@@ -543,14 +543,14 @@ def test_one_node_or_one_directory_is_chosen(config: Config, tmp_path: Path) -> 
     leave(config, 3, LOG[:50], applied=50)
     copy = leave(config, 4, LOG, applied=40).rename(tmp_path / "copy")
     done = back_up(config, str(tmp_path / "b"), "--node", "node3")
-    assert "term 2, index 50. All of it was committed." in done.output
+    assert "term 2, index 50. All entries were committed." in done.output
     done = back_up(config, str(tmp_path / "c"), "--from", str(copy))
     assert "term 2, index 60" in done.output
 
 
 def test_a_local_backup_that_cannot_be_made_leaves_nothing(config: Config, tmp_path: Path) -> None:
     nothing = back_up(config, str(tmp_path / "b"))
-    assert "no node has data in" in nothing.output
+    assert "no node has readable data in" in nothing.output
     source = leave(config, 3, LOG, applied=40)
     [*_, table] = sorted((source / "db").glob("*.sst"))
     table.write_bytes(table.read_bytes()[:-1_000])
@@ -590,6 +590,6 @@ def test_a_running_node_is_asked_for_its_local_state(
     assert done.exit_code == 0, done.output
     assert requests == [(config.nodes[3].http_port, "?consistency=stale")]
     assert (
-        "what node3 had applied, up to index 60. Its log ended at term 2, index 64. To get the rest, stop node3 and"
-        in done.output
+        "that node3 had applied, up to index 60. Its log ended at term 2, index 64. To include the remaining entries,"
+        " stop node3 and" in done.output
     )

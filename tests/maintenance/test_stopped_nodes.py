@@ -24,13 +24,13 @@ def test_an_unreadable_node_is_not_skipped_silently(config: Config, tmp_path: Pa
     leave(config, 4, LOG, applied=60)
     shutil.rmtree(config.node(4).database_dir)
     store = open_store(str(tmp_path / "archive"))
-    with pytest.raises(Unavailable, match=r"revision 50 is archived, but .* node4 is skipped"):
+    with pytest.raises(Unavailable, match=r"revision 50 is archived, but .* Skipped node4"):
         tail.archive_tail(config, store)
     assert reader.timelines(store)[0].spans()[-1].last.revision == 50
     for path in config.node(4).log_dir.iterdir():
         path.write_bytes(b"damaged" * 1_000)
     done = command(config, "backup", "--local", str(tmp_path / "backup"))
-    assert (done.exit_code, "node4 is skipped" in done.stderr) == (0, True)
+    assert (done.exit_code, "Skipped node4" in done.stderr) == (0, True)
 
 
 def test_the_longer_log_of_another_cluster_is_not_preferred(config: Config, tmp_path: Path) -> None:

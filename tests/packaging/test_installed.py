@@ -93,7 +93,7 @@ def test_an_installed_package_works_end_to_end(
     nodes = ",".join(f"127.0.0.1:{port}" for port in http)
     assert installed.run("python", "-c", program.text, VAULTDB_NODES=nodes).splitlines() == printed(program)
     assert "<title>VaultDB monitor</title>" in get(f"http://127.0.0.1:{monitor}/")
-    assert "and a quorum serve" in vaultdb("status", "--wait")
+    assert "The cluster is available" in vaultdb("status", "--wait")
     assert vaultdb("stop") == "The cluster is stopped.\n"
     assert sorted(path.name for path in data.glob("node?")) == [f"node{i}" for i in range(5)]
     assert not list((tmp_path / "empty").iterdir())

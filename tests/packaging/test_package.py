@@ -296,7 +296,7 @@ def test_three_secure_hosts_set_up_as_documented(package: Path, tmp_path: Path) 
             return done.stdout
 
         output = run(lines)
-        assert "and a quorum serve" in output
+        assert "The cluster is available" in output
         assert '{"revision": ' in output, "the write with the new token"
         for node, machine in enumerate(hosts[:3]):
             own = {f"node{node}.{kind}" for kind in ("crt", "key", "peer-key")}

@@ -99,5 +99,5 @@ def test_the_cache_has_the_size_of_both_settings_or_is_refused(monkeypatch: pyte
         raise OSError(errno.ENOMEM, "Cannot allocate memory")
 
     monkeypatch.setattr(mmap, "mmap", refuse)
-    with pytest.raises(ConfigInvalid, match="65 MiB cannot be reserved: Cannot allocate memory"):
+    with pytest.raises(ConfigInvalid, match="cannot allocate a cache of 65 MiB: Cannot allocate memory"):
         map_cache(loaded)

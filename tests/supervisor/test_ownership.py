@@ -149,9 +149,9 @@ def test_failing_to_create_the_lock_reports_a_one_line_error(tmp_path: Path) -> 
 
 def test_a_directory_that_cannot_be_made_names_the_obstacle() -> None:
     """The system's error for /proc/x, "no such file", would mislead the operator."""
-    with pytest.raises(IoFailed, match="directory /dev/null/x cannot be made: /dev/null is not a directory"):
+    with pytest.raises(IoFailed, match="directory /dev/null/x: /dev/null is not a directory"):
         make_data_dir(Path("/dev/null/x"))
-    with pytest.raises(IoFailed, match="/proc/x cannot be made: the file system of /proc takes no new directories"):
+    with pytest.raises(IoFailed, match="/proc/x: the file system of /proc does not allow new directories"):
         make_data_dir(Path("/proc/x"))
 
 

@@ -116,7 +116,7 @@ def test_a_crash_loop_ends_the_node_loudly(start_node: NodeFactory) -> None:
     assert node.wait_for_exit() == ExitCode.ORPHANED
     last = json.loads(node.log.splitlines()[-1])
     assert last["event"] == "node failed"
-    assert "storage ended 4 times" in last["error"]
+    assert "storage exited 4 times" in last["error"]
     assert len(node.starts("storage")) == 4
     assert not node.live_processes()
 
@@ -314,7 +314,7 @@ def test_an_open_runtime_directory_is_refused(start_node: NodeFactory) -> None:
     base.chmod(0o755)
     node.start()
     assert node.wait_for_exit() == ExitCode.CONFIG
-    assert "is open to others: mode 0755, not 0700" in node.log
+    assert "its mode is 0755, but must be 0700" in node.log
     base.rmdir()
     base.symlink_to(node.directory)
     node.start()

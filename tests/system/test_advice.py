@@ -140,7 +140,7 @@ def test_advice_under_a_launcher(site: Site) -> None:
     assert json.loads((site.backups / "verified.json").read_text())
     for code, reporter in (("node_down", None), ("quorum_at_risk", 0)):
         site.kill(2)
-        assert "node2 serves" in site.follow(site.advice(code, reporter))
+        assert "node2 is serving" in site.follow(site.advice(code, reporter))
     assert "node2" in site.follow(site.advice("flapping"))
 
     site.kill(2)

@@ -128,7 +128,7 @@ def test_a_stop_under_load_archives_every_acknowledged_write(tmp_path: Path) -> 
         assert report_of(cluster)["timeline"] == timeline.name
         archive.rename(tmp_path / "unmounted")
         archive.touch()
-        assert "The archive may lack the last writes" in cluster.launch("stop").stderr
+        assert "The archive may be missing the last writes" in cluster.launch("stop").stderr
         archive.unlink()
         cluster.launch("archive", "--stopped")
         assert archived_revision(archive, tmp_path) >= max(revisions)

@@ -75,7 +75,7 @@ def test_a_damaged_follower_is_rebuilt_automatically(cluster: LocalCluster, part
         cluster.launch("restart", f"node{victim}", is_checked=False)
         wait_until(
             lambda: list(cluster.directory.glob("*.damaged-*")) and is_voter_again(cluster, victim, seen_by=other),
-            "the node is rebuilt",
+            "rebuild finished",
         )
     assert lost_writes(cluster, writer) == []
     cluster.digests()

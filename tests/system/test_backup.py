@@ -83,7 +83,7 @@ def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
     other.launch("restore", str(directory))
     refused = other.launch("restore", str(directory), is_checked=False)
     assert refused.returncode == 1
-    assert "there is data already" in refused.stderr
+    assert "data already exists" in refused.stderr
     other.start()
     writer.acknowledged = before
     assert lost_writes(other, writer) == []
@@ -190,7 +190,7 @@ def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalClus
         output = cluster.launch("rebuild", f"node{victim}").stdout
         assert f"node{victim} is rebuilt" in output
         again = cluster.launch("rebuild", "node9", is_checked=False)
-        assert "node9 is no member of the cluster" in again.stderr
+        assert "node9 is not a member of the cluster" in again.stderr
     assert lost_writes(cluster, writer) == []
     cluster.digests()
     moved = list(cluster.directory.glob(f"node{victim}.damaged-*"))
@@ -214,7 +214,7 @@ def test_rebuilding_needs_a_quorum_and_for_the_leader_also_force(cluster: LocalC
     one, two = set(range(NODES)) - {cluster.leader()}
     cluster.kill(one)
     refused = cluster.launch("rebuild", f"node{two}", is_checked=False)
-    assert "1 of the other voters are connected, and 2 are needed" in refused.stderr
+    assert "1 of the other voters are connected, but a quorum requires 2" in refused.stderr
     assert cluster.put(two, "k", "w").status == 200, "the refusal has changed something"
 
 

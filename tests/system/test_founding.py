@@ -90,7 +90,7 @@ def test_new_nodes_are_not_started_without_those_that_have_the_data(five: LocalC
     five.stop()
     five.config_path.write_text(five.config_text([1, 0]), encoding="utf-8")
     refused = start(five, 1, exit_code=1)
-    assert "has data of node0, but none of node1" in refused
+    assert "contains data for node0, but not for node1" in refused
     start(five, 2)
     wait_for_voters(five, 0, 1)
 

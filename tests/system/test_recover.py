@@ -68,7 +68,7 @@ def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster
 
     assert cluster.launch("backup", str(tmp_path / "all"), is_checked=False).returncode == 1
     output = cluster.launch("backup", "--local", str(tmp_path / "running"), "--node", f"node{left[0]}").stdout
-    assert f"This is what node{left[0]} had applied" in output
+    assert f"contains the writes that node{left[0]} had applied" in output
     data = {node: cluster.directory / f"node{node}" for node in left}
     refused = cluster.launch("recover", "--yes", "--from", str(data[left[0]]), is_checked=False)
     assert "is in use by pid" in refused.stderr
@@ -83,7 +83,7 @@ def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster
     worse, best = sorted(left, key=lambda node: last_entry(data[node]))
     if last_entry(data[worse]) < last_entry(data[best]):
         refused = cluster.launch("recover", "--yes", "--from", str(data[worse]), is_checked=False)
-        assert f"{data[best]} has more" in refused.stderr
+        assert f"{data[best]} has newer data" in refused.stderr
     cluster.launch("recover", "--yes", "--from", str(data[best]))
 
     cluster.start()

@@ -25,7 +25,7 @@ def cluster() -> Iterator[EncryptedCluster]:
 
 def test_commands_find_the_cluster_by_its_configuration(cluster: EncryptedCluster, tmp_path: Path) -> None:
     status = cluster.launch("status", "--wait", str(int(PATIENCE_S))).stdout
-    assert "A leader" in status
+    assert "The cluster is available" in status
     assert f"https://127.0.0.1:{cluster.base_port}" in status
     cluster.launch("put", "prices/AAPL", "187.44")
     assert cluster.launch("get", "prices/AAPL").stdout == "187.44\n"
@@ -56,7 +56,7 @@ def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) ->
 def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: EncryptedCluster) -> None:
     assert cluster.launch("restart", "node2", "--set", "security.cut_off_ms=30000").stderr == ""
     refused = cluster.launch("restart", "node2", "--set", "security.client_certs=optional", is_checked=False)
-    assert (refused.returncode, "has changed in security.client_certs" in refused.stderr) == (1, True)
+    assert (refused.returncode, "has changes to security.client_certs" in refused.stderr) == (1, True)
 
 
 @pytest.fixture

@@ -481,7 +481,7 @@ def test_commands_print_the_caps_of_what_they_create(node: TokenNode, monkeypatc
     node.request_as("root", "POST", "/auth/tokens/lead/limits", b'{"writes": 7}')
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["lead"])
     created = node.cluster.launch("token", "create", "junior", "--read", "own/", "--days", "90")
-    assert "UTC, when the token that created it does.\nThe token junior is limited to 7 " in created.stderr
+    assert "UTC, together with the token that created it.\nThe token junior is limited to 7 " in created.stderr
     assert node.cluster.request(0, "GET", "/auth/self", None, tokens.headers(created.stdout.strip())).status == 200
     assert "is limited to 7 " in node.cluster.launch("role", "set", "junior", "--read", "own/").stderr
 

@@ -66,7 +66,7 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         type=Duration(),
         default=10.0,
         metavar="SECONDS",
-        help="Time limit of each call; default: 10.",
+        help="Timeout for each request; default: 10.",
     )(with_client_args)
     return cluster_options(node_options(with_client_args))
 
@@ -129,14 +129,16 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     seen = [one for one in found.nodes if one.answer is not None or one.observation.rejects_token]
     if not seen:
         if running := [one for one in found.nodes if one.error and (one.supervisor or one.error.status)]:
-            raise Unavailable(f"{running[0].node.name} does not answer: {running[0].error}")
+            raise Unavailable(f"cannot use the node {running[0].node.name}: {running[0].error}")
         if hint := discovery.other_cluster_hint(configuration):
-            raise Unavailable(f"no node is running on {configuration.data_path}. {hint}")
+            raise Unavailable(f"no node is running with the data directory {configuration.data_path}. {hint}")
         if discovery.may_run_elsewhere(configuration):
-            advice = f"`{options.command_line('status')}` says why; nodes of other machines are started there"
+            advice = (
+                f"Run `{options.command_line('status')}` for details, start any stopped nodes on their own machines"
+            )
         else:
             advice = f"Start the cluster with `{options.command_line('start')}`"
-        raise Unavailable(f"no node answers. {advice}, or name a node with --nodes HOST:PORT")
+        raise Unavailable(f"no node is responding. {advice}, or specify a node with --nodes HOST:PORT")
     endpoints = ClusterEndpoints(
         nodes=[one.node.http_url for one in seen if one.serves] or [one.node.http_url for one in seen],
         cacert=cacert or security.ca_file or None,

@@ -28,7 +28,7 @@ class Duration(click.ParamType[float]):
         text = str(value).strip()
         seconds = self._milliseconds(text) / 1000
         if not math.isfinite(seconds):
-            self.fail(f"{text!r} is not a duration; write it like 45s, 30m, 1h30m or 7d", param, ctx)
+            self.fail(f"{text!r} is not a duration; use a value such as 45s, 30m, 1h30m or 7d", param, ctx)
         if self._minimum_s is None and seconds <= 0:
             self.fail(f"{text!r} is too short; it must be more than 0", param, ctx)
         if self._minimum_s is not None and seconds < self._minimum_s:

@@ -75,7 +75,7 @@ def print_bytes(value: bytes) -> None:
 def check_output_options(*, as_json: bool, as_hex: bool) -> None:
     """Raise UsageError if both --json and --hex are given."""
     if as_json and as_hex:
-        raise click.UsageError("--json and --hex cannot be combined: JSON shows bytes that are not text in base64")
+        raise click.UsageError("--json and --hex cannot be combined; JSON output uses base64 for binary values.")
 
 
 def from_hex(text: bytes) -> bytes:
@@ -84,7 +84,7 @@ def from_hex(text: bytes) -> bytes:
     try:
         return bytes.fromhex(digits.removeprefix(b"0x").decode())
     except ValueError as error:
-        raise click.UsageError(f"the value is not in hexadecimal: {error}") from error
+        raise click.UsageError(f"the value is not valid hexadecimal: {error}") from error
 
 
 def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:

@@ -40,7 +40,9 @@ class ArchiveLocation(LocalPath):
 
 
 ARCHIVE = ArchiveLocation(readable=False)
-TIMELINE = click.option("--timeline", metavar="NAME", help="The archive's timeline, if several have that moment.")
+TIMELINE = click.option(
+    "--timeline", metavar="NAME", help="Archive timeline to use, if several cover that time or revision."
+)
 PATH = LocalPath(path_type=Path)
 PATH_TEXT = LocalPath(readable=False)
 """Like PATH, but keeps the argument as a string and leaves all other checks to the command."""

@@ -35,7 +35,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "A cluster on this machine": {
         "start": ("admin.local_cluster", "Start the cluster and the monitor."),
         "stop": ("admin.local_cluster", "Stop all nodes on this machine."),
-        "restart": ("admin.local_cluster", "Restart a node that was killed."),
+        "restart": ("admin.local_cluster", "Restart a node, or start one that is down."),
         "kill": ("admin.local_cluster", "Send SIGKILL to a node, or to one of its processes."),
         "demo": ("admin.local_cluster", "Replay real prices, and kill the leader along the way."),
     },
@@ -66,11 +66,11 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "promote": ("admin.members", "Promote a caught-up learner to a voter."),
         "remove": ("admin.members", "Remove a node from the cluster."),
         "transfer": ("admin.members", "Transfer leadership to NODE, or to the most suitable voter."),
-        "cluster": ("admin.members", "Show the formats that the nodes share, or upgrade them."),
+        "cluster": ("admin.members", "Show or upgrade the cluster's format versions."),
     },
     "Backup and repair": {
         "backup": ("admin.backup", "Back up the running cluster, or check a backup."),
-        "archive": ("admin.archive", "Keep, list or delete continuous backups."),
+        "archive": ("admin.archive", "Create, list or delete continuous backups."),
         "restore": ("admin.restore", "Initialise a new cluster from a backup or an archive."),
         "rebuild": ("admin.backup", "Rebuild a node's data after a disk failure."),
         "recover": ("admin.recover", "Create a new cluster after permanently losing a majority of nodes."),
@@ -95,7 +95,7 @@ _NEED_LINUX = ("start", "stop", "restart", "kill", "demo", "doctor", "node", "mo
 
 def _check_system(command: str) -> None:
     if command in _NEED_LINUX and sys.platform != "linux":
-        raise click.ClickException(f"`{command}` needs Linux; on this system, use a container or a virtual machine.")
+        raise click.ClickException(f"`{command}` needs Linux; use the container (docs/operating/containers.md) or WSL.")
 
 
 class LazyGroup(ErrorReportingGroup):

@@ -39,7 +39,10 @@ def _user_data_dir() -> Path:
     if not os.path.isabs(base):  # unset, or to be ignored as the specification says
         home = os.path.expanduser("~")
         if not os.path.isabs(home) or not os.path.isdir(home):
-            fault = "this user has no home directory for the data; name a directory with --data DIR or VAULTDB_DATA_DIR"
+            fault = (
+                "cannot choose a data directory, because this user has no home directory; use --data DIR or set"
+                " VAULTDB_DATA_DIR"
+            )
             raise ConfigInvalid("data_dir", [fault])
         base = os.path.join(home, ".local", "share")
     return Path(base, "vaultdb")

@@ -103,11 +103,17 @@ def other_cluster_hint(config: Config) -> str:
         return ""
     for data_dir in data_dirs_on_ports_of(config):
         if data_dir != str(config.data_path):
-            return f"A cluster with other data is running on these ports. To use it, add --data {shlex.quote(data_dir)}"
+            return (
+                "A cluster with a different data directory is running on these ports. To use it, add --data"
+                f" {shlex.quote(data_dir)}"
+            )
     for node in config.nodes:
         if hosts.accepts_connections(node.host, node.http_port, view.HTTP_TIMEOUT_S):
             address = hosts.with_port(node.host, node.http_port)
-            return f"Something else listens on {address}. If that is your cluster, use the --data that it started with"
+            return (
+                f"Another process is listening on {address}. If it is your cluster, pass the --data option that it"
+                " was started with"
+            )
     return ""
 
 
@@ -155,7 +161,9 @@ def _verify_identity(observed: ProbedNode) -> ProbedNode:
     if cluster == node.config.cluster.name and answer.get("id", node.id) == node.id:
         return observed
     return replace(
-        observed, answer=None, error=NoAnswer(f"{answer.get('node')} of the cluster {cluster!r} answers at its address")
+        observed,
+        answer=None,
+        error=NoAnswer(f"its address is in use by {answer.get('node')} of the cluster {cluster!r}"),
     )
 
 

@@ -79,7 +79,9 @@ def run_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig])
     if config.exposure:
         yield DoctorCheck("configuration", CheckLevel.WARNING, config.exposure)
     else:
-        yield DoctorCheck("configuration", CheckLevel.OK, f"{len(config.nodes)} nodes; here {_names(chosen)}")
+        yield DoctorCheck(
+            "configuration", CheckLevel.OK, f"valid; nodes: {len(config.nodes)}, on this machine: {_names(chosen)}"
+        )
     yield from _startup_checks(config, observer, chosen)
     yield _open_files(config, chosen)
     yield _memory(config, len(chosen))
@@ -169,14 +171,16 @@ def _startup_checks(config: Config, observer: Observer, chosen: Sequence[NodeCon
     try:
         yield _run_check("data", check_data, str(path), shlex.join(["df", "-h", str(nearest_existing(path))]))
     except OSError as error:
-        message = f"{path} cannot be read: {error.strerror}; check as the user {_owner(path)}"
+        message = f"{path} cannot be read: {error.strerror}; run this check as the user {_owner(path)}"
         yield DoctorCheck("data", CheckLevel.ERROR, message, _as_owner(path, config, observer))
-    used = f"{_names(running)} running" if running else ""
+    used = f"in use by {_names(running)} (running)" if running else ""
     free = f"free for {_names(stopped)}" if stopped else ""
     ports = ", ".join(filter(None, (used, free)))
     if unreadable:
         path = unreadable[0].lock_path
-        message = f"this user cannot see which of these run: {_names(unreadable)}; check as the user {_owner(path)}"
+        message = (
+            f"this user cannot determine the state of {_names(unreadable)}; run this check as the user {_owner(path)}"
+        )
         yield DoctorCheck("ports", CheckLevel.WARNING, message, _as_owner(path, config, observer))
     if ports:
         yield _run_check("ports", lambda: preflight.check_ports_of(stopped), ports, "sudo ss -ltnp")
@@ -204,10 +208,10 @@ def _open_files(config: Config, chosen: Sequence[NodeConfig]) -> DoctorCheck:
                 continue
     wanted = open_files.open_files_needed(config.api.connections_max)
     if allowed == resource.RLIM_INFINITY:
-        return DoctorCheck("open files", CheckLevel.OK, f"{whose} may have any number")
+        return DoctorCheck("open files", CheckLevel.OK, f"{whose} has no limit")
     if allowed >= wanted:
-        return DoctorCheck("open files", CheckLevel.OK, f"{whose} may have {allowed:,}")
-    text = f"{whose} may have {allowed:,}, and a node may need {wanted:,}"
+        return DoctorCheck("open files", CheckLevel.OK, f"{whose} has a limit of {allowed:,}")
+    text = f"{whose} has a limit of {allowed:,}, but a node may need {wanted:,}"
     if unit is None:
         advice = f"raise the hard limit (ulimit -Hn) to {open_files.OPEN_FILES_MAX} where the node is started"
         return DoctorCheck("open files", CheckLevel.WARNING, f"{text}; {advice}")
@@ -224,20 +228,22 @@ def _memory(config: Config, nodes: int) -> DoctorCheck:
     config = memory.with_api_cache_share(config, nodes)
     caches, limit = nodes * memory.caches_bytes(config), memory.limit_bytes()
     if limit is None:
-        return DoctorCheck("memory", CheckLevel.OK, f"the caches take up to {caches >> 20:,} MiB")
-    sizes = f"the caches take up to {caches >> 20:,} MiB of {limit >> 20:,}"
+        return DoctorCheck("memory", CheckLevel.OK, f"the caches use up to {caches >> 20:,} MiB")
+    sizes = f"the caches use up to {caches >> 20:,} MiB of {limit >> 20:,} MiB"
     if memory.fit_to_memory(config, nodes) != config:
         percent = config.supervisor.caches_percent
-        advice = "set smaller ones in [api] and [storage], or add memory"
-        return DoctorCheck("memory", CheckLevel.WARNING, f"{sizes}, so nodes reduce them to {percent} %; {advice}")
+        advice = "lower api.cache_bytes or storage.block_cache_bytes, or add memory"
+        return DoctorCheck(
+            "memory", CheckLevel.WARNING, f"{sizes}, so nodes reduce them to {percent} % of the memory; {advice}"
+        )
     if caches >= limit:
-        return DoctorCheck("memory", CheckLevel.ERROR, f"{sizes}; set smaller ones in [api] and [storage]")
+        return DoctorCheck("memory", CheckLevel.ERROR, f"{sizes}; lower api.cache_bytes or storage.block_cache_bytes")
     return DoctorCheck("memory", CheckLevel.OK, sizes)
 
 
 def _processor() -> Iterator[DoctorCheck]:
     if not applied_table.is_supported():
-        effect = "so the api uses neither the cache nor a lease; reads are correct, but slower"
+        effect = "so local reads are disabled; reads are correct, but slower"
         yield DoctorCheck("processor", CheckLevel.WARNING, f"{platform.machine()} is not x86-64, {effect}")
 
 
@@ -245,11 +251,13 @@ def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorC
     """Return the error for a data directory that cannot be written. If another user owns the directory and permission
     was denied, it suggests running the check as that user.
     """
-    text = f"{node.data_dir} cannot be written to: {error.strerror}"
+    text = f"cannot write to {node.data_dir}: {error.strerror}"
     directory = nearest_existing(node.data_dir)
     if isinstance(error, PermissionError) and directory.lstat().st_uid != os.geteuid():
         command = _as_owner(directory, node.config, observer)
-        return DoctorCheck("disk speed", CheckLevel.ERROR, f"{text}; check as the user {_owner(directory)}", command)
+        return DoctorCheck(
+            "disk speed", CheckLevel.ERROR, f"{text}; run this check as the user {_owner(directory)}", command
+        )
     return DoctorCheck("disk speed", CheckLevel.ERROR, text, shlex.join(["namei", "-l", str(directory)]))
 
 
@@ -297,7 +305,7 @@ def _backups(directory: str, here: Sequence[NodeObservation]) -> DoctorCheck:
         except OSError as error:
             faults = [error.strerror or str(error)]
     if any(faults):
-        message = f"{directory} cannot be read: {max(faults)}; the user of the node needs access to it"
+        message = f"{directory} cannot be read: {max(faults)}; the user that runs the node needs access to it"
         return DoctorCheck("backups", CheckLevel.WARNING, message, shlex.join(["namei", "-l", directory]))
     return DoctorCheck("backups", CheckLevel.OK, f"{directory} can be read")
 
@@ -335,7 +343,7 @@ def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator
     yield (machines.DISK_FULL, machines.DISK_FILLS), DoctorCheck("disk space", CheckLevel.OK, free)
     if config.security.has_tls:
         are_read = all(status.machine.certificate_ends_ms is not None for status in statuses)
-        if_ok = DoctorCheck("certificates", CheckLevel.OK, "callers accept them")
+        if_ok = DoctorCheck("certificates", CheckLevel.OK, "valid for client connections")
         unread = DoctorCheck("certificates", CheckLevel.WARNING, "not checked, since they cannot be read")
         yield (machines.CERTIFICATE,), if_ok if are_read else unread
 
@@ -346,10 +354,10 @@ def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
     """
     answering = [view.node for view in others if view.answer is not None]
     if answering or not others:
-        message = f"the same on {_names(answering)}" if answering else "all nodes are on this machine"
+        message = f"in sync with {_names(answering)}" if answering else "all nodes are on this machine"
         return DoctorCheck("clocks", CheckLevel.OK, message)
     why = next((f" ({view.error})" for view in others if view.error), "")
-    message = f"not compared, since no other node tells its time{why}; start the others, and check again"
+    message = f"not compared, because no other node reported its time{why}; start the other nodes, and check again"
     return DoctorCheck("clocks", CheckLevel.WARNING, message, observer.command("doctor"))
 
 
@@ -360,7 +368,7 @@ def _releases(views: Sequence[ProbedNode], cluster: ClusterObservation, here: Co
     for view, version in different:
         command = remedies.reinstall(cluster, view.observation).command if view.node.name in here else ""
         message = (
-            f"{view.node.name} runs {version}, and {__version__} is installed here; see docs/operating/upgrading.md"
+            f"{view.node.name} runs {version}, but {__version__} is installed here; see docs/operating/upgrading.md"
         )
         yield DoctorCheck("release", CheckLevel.WARNING, message, command)
     if not different:

@@ -76,7 +76,9 @@ class ClusterExpansion:
                 self._learners.add(node.id)
                 with contextlib.suppress(OSError):  # it may run on another machine
                     _marker_path(node).touch()
-                message = f"{node.name} has no data: it is joining the cluster, and gets a vote once it has caught up"
+                message = (
+                    f"{node.name} has no data: it is joining the cluster, and will become a voter once it has caught up"
+                )
                 self._submit({"change": "add", **asdict(node.me)}, node, message)
                 return
             if node.id in self._learners and (member is None or member["role"] != "learner"):
@@ -84,7 +86,7 @@ class ClusterExpansion:
                 with contextlib.suppress(OSError):
                     _marker_path(node).unlink(missing_ok=True)
             elif node.id in self._learners and member is not None and member["caught_up"]:
-                message = f"{node.name} has caught up, and now has a vote"
+                message = f"{node.name} has caught up, and is now a voter"
                 self._submit({"change": "promote", "id": node.id}, node, message)
                 return
 
@@ -110,7 +112,7 @@ class ClusterExpansion:
 def _obstacle(observed: view.ClusterView) -> str:
     """Return the reason why no node can be added now, or an empty string."""
     if len(observed.observation().clusters) > 1:
-        return "the nodes belong to different clusters, which `status` lists"
+        return "the nodes belong to different clusters (see `status`)"
     return "" if observed.members else "no node reports a leader"
 
 
@@ -134,8 +136,8 @@ def _check_token(members: list[view.ProbedNode]) -> None:
     refusing = [node for node in members if node.observation.rejects_token]
     if refusing and not any(node.answer for node in members):
         raise Unavailable(
-            f"{refusing[0].node.name} refuses the token: {refusing[0].error}. Use a token with the rights `members` and"
-            " `metrics`. After `recover` or `restore`, create a new one with the root token"
+            f"{refusing[0].node.name} rejected the token: {refusing[0].error}. Use a token with the rights `members`"
+            " and `metrics`. After `recover` or `restore`, create a new one with the root token"
         )
 
 

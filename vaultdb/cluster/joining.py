@@ -96,7 +96,7 @@ class JoinedIdentity:
         except OSError as error:
             raise IoFailed(f"{path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, ConfigInvalid) as error:
-            raise WrongIdentity(f"{path} is not the identity of a joined node: {error}") from error
+            raise WrongIdentity(f"{path} is not a valid node identity file: {error}") from error
 
 
 def join(
@@ -170,10 +170,10 @@ def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Docum
     try:
         document = _require_cluster_id(cluster.change(change))
     except Unknown as error:
-        raise Unknown(f"{error}; run the same command again to find out") from error
+        raise Unknown(f"{error}; run the same command again to check whether the node was added") from error
     row = _row_of(document, name)
     if row is None:
-        raise Unavailable(f"{name} was added, but somebody has removed it since")
+        raise Unavailable(f"{name} was added to the cluster, but has since been removed")
     return document, row
 
 
@@ -188,7 +188,7 @@ def _rejoin(
         raise WrongIdentity(f"{path} belongs to the cluster {identity.cluster!r}, not to {config.cluster.name!r}")
     requested = configuration.node_address({**asdict(me), **wanted}, _SOURCE)
     faults = [
-        f"{field} {value!r} is not {getattr(me, field)!r}, with which it joined"
+        f"{field} is {value!r}, but the node joined with {getattr(me, field)!r}"
         for field, value in wanted.items()
         if getattr(requested, field) != getattr(me, field)
     ]
@@ -226,7 +226,7 @@ def _choose_address(
         if other.name != name and other.host == me.host
         for port in PORTS
     }
-    faults = [f"{port} {number} is {taken[number]}" for port in PORTS if (number := getattr(me, port)) in taken]
+    faults = [f"{port} {number} is already {taken[number]}" for port in PORTS if (number := getattr(me, port)) in taken]
     if faults:
         raise ConfigInvalid(_SOURCE, faults)
     return me
@@ -239,7 +239,8 @@ def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
     node = NodeConfig(configuration.with_nodes(config, (*_other_members(document, me.name), me), _SOURCE), me)
     if node.log_dir.exists():
         raise WrongIdentity(
-            f"{node.data_dir} has the log of a node that did not join; empty it first, or use another --name"
+            f"{node.data_dir} contains the log of a node that was not created with --join; empty it first, or use"
+            " another --name"
         )
     preflight.check_node(node)
     check_space(node.data_dir)

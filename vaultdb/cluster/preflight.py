@@ -65,7 +65,7 @@ def check_data_free(config: Config) -> None:
     """Raise AlreadyOwned, naming the processes, if a launcher or any node is running on the data directory."""
     launcher = lock_holder(record.lock_path(config))
     if launcher is not None:
-        advice = "the cluster is already running; `status` shows it, and `stop` stops it"
+        advice = "the cluster is already running; use `status` to inspect it, or `stop` to stop it"
         raise AlreadyOwned(f"{config.data_path} is in use by {launcher}: {advice}")
     nodes = [config.node(address.id) for address in config.nodes]
     taken = [
@@ -89,8 +89,8 @@ def check_data_complete(config: Config) -> None:
         holders = sorted(name for name in names if has_been_written(config.data_path / name / "log"))
         if holders and not set(holders) & set(chosen):
             raise WrongIdentity(
-                f"{config.data_path} has data of {', '.join(holders)}, but none of {', '.join(chosen)}:"
-                " start those nodes too, or use another data directory for a new cluster"
+                f"{config.data_path} contains data for {', '.join(holders)}, but not for {', '.join(chosen)}; also"
+                " start the nodes that have data, or use another data directory for a new cluster"
             )
 
 

@@ -30,7 +30,7 @@ HTTP_TIMEOUT_S = 1.0
 """The timeout when nodes are probed one after another. It is short, so that a hung node delays the others little."""
 PARALLEL_TIMEOUT_S = 3.0
 """The timeout when nodes are probed in parallel. A node whose processes hang needs a second to report that."""
-_NOT_A_NODE = "something other than a VaultDB node answers there"
+_NOT_A_NODE = "the server at this address is not a VaultDB node"
 
 
 @dataclass(frozen=True)

@@ -106,7 +106,7 @@ class Demo:
                 gap = self._load(kill_temporarily)
             self._show_prices(gap)
             is_booked = self._verify_desk(desk)
-        self._console.print(f"{gap.killed} is started again and catches up.")
+        self._console.print(f"Restarted {gap.killed}, which is catching up.")
         equal = self._wait_for_equal_digests()
         wrong = self._verify()
         return is_booked and equal and not wrong
@@ -131,7 +131,7 @@ class Demo:
             writing = self._with_progress("loading", map(publish, months, pool.map(self._store, months)), len(months))
             writes = [*itertools.islice(writing, half)]
             killed = self._leader()
-            self._console.print(f"{half:,} months are acknowledged; the leader, {killed}, is killed (-9).")
+            self._console.print(f"Stored {half:,} months of prices, and killed the leader, {killed}, with SIGKILL.")
             killed_ns = monotonic_ns()
             kill(killed)
             writes += writing
@@ -160,7 +160,7 @@ class Demo:
             f"New leader {leader}. A write succeeded {gap.gap_ms:.0f} ms after the kill;"
             f" the longest time without an acknowledgement was {gap.longest_ms:.0f} ms."
         )
-        table = Table(title="Latest prices, each read from another follower (linearizable)")
+        table = Table(title="Latest prices, each read from a different follower (linearizable)")
         for column in ("symbol", "price", "read from", "revision"):
             table.add_column(column)
         followers = [node for node in self._nodes if node.name not in (leader, gap.killed)]
@@ -179,7 +179,7 @@ class Demo:
         count = len(desk.numbers)
         stored = [int(entry.key.removeprefix(desk.tape)) for entry in self._client.scan(desk.tape, keys_only=True)]
         checks = {
-            "The mirror does not end on the latest prices.": desk.quotes == self._days[-1].prices,
+            "The mirror does not contain the latest prices.": desk.quotes == self._days[-1].prices,
             "The tape has lost or repeated a trade.": desk.numbers == stored == [*range(1, count + 1)],
             "The booked positions differ from the strategy's trades.": desk.booked() == desk.traded,
         }
@@ -187,7 +187,8 @@ class Demo:
         self._console.print(
             f"[red]{' '.join(failures)}"
             if failures
-            else f"The tape has its trades 1 to {count:,}, each once, and all {len(desk.traded)} positions are exact."
+            else f"The tape contains trades 1 to {count:,}, each exactly once,"
+            f" and all {len(desk.traded)} positions are correct."
         )
         return not failures
 
@@ -227,7 +228,7 @@ class Demo:
         else:
             days = len(expected) - len(self._days[-1].prices)
             self._console.print(
-                f"All {days:,} prices are there on every node, and the latest ones are those of {self._days[-1].date}."
+                f"All {days:,} prices are present on every node; the latest are from {self._days[-1].date}."
             )
         return wrong
 

@@ -81,7 +81,7 @@ def _check_others(document: Document, row: Document) -> None:
     if unhealthy:
         raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first")
     if document["joint"] or not document["committed"]:
-        raise Unavailable("the members of the cluster are being changed")
+        raise Unavailable("a membership change is in progress")
 
 
 def _check_interval(node: NodeConfig) -> None:
@@ -92,7 +92,7 @@ def _check_interval(node: NodeConfig) -> None:
     found = (re.fullmatch(rf"{re.escape(node.name)}\.damaged-(\d{{1,15}})", name) for name in names)
     last_s = max((int(match[1]) for match in found if match), default=0)
     if 0 <= clock.wall_ms() // 1000 - last_s < INTERVAL_S:
-        raise Unavailable("it was rebuilt within the last 24 hours, so its disk may be failing")
+        raise Unavailable("the node was already rebuilt within the last 24 hours, so its disk may be failing")
 
 
 def _check_space(node: NodeConfig) -> None:
@@ -101,8 +101,8 @@ def _check_space(node: NodeConfig) -> None:
     free = disks.free_bytes(node.config.data_path)
     if free < needed:
         raise Unavailable(
-            f"its disk has no room for new data beside the damaged: {free // MIB:,} MiB are free, and"
-            f" {needed // MIB:,} MiB are needed"
+            f"there is not enough disk space for a new copy next to the damaged data: {free // MIB:,} MiB are free,"
+            f" but {needed // MIB:,} MiB are needed"
         )
 
 

@@ -47,13 +47,13 @@ def check_target(target: Path) -> None:
     if not nearest.exists():
         raise Unavailable(f"{nearest} is a link to {nearest.readlink()}, which does not exist")
     if not nearest.is_dir():
-        raise Unavailable(f"{nearest} is no directory")
+        raise Unavailable(f"{nearest} is not a directory")
     if not os.access(nearest, os.W_OK | os.X_OK):
         raise Unavailable(f"{nearest} is not writable")
     if partial.exists():
         raise Unavailable(f"{partial} belongs to a backup that is in progress or was interrupted; delete it first")
     if not disks.is_empty_or_missing(target):
-        raise Unavailable(f"{target} is not empty")
+        raise Unavailable(f"{target} is not empty; back up to a new or empty directory")
 
 
 def receive(stream: BackupStream, size_bytes: int, target: Path, on_bytes: Callable[[int], None]) -> Manifest:
@@ -118,7 +118,7 @@ def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
         checkpoint.write(partial, manifest)
         partial.rename(target)
     elif disks.names_in(target) != {partial.name}:
-        raise Unavailable(f"something else was created in {target} during the backup; use another directory")
+        raise Unavailable(f"another process wrote to {target} during the backup; use another directory")
     try:
         if is_in_place:
             with contextlib.suppress(OSError):  # It may be another user's, or on a file system without modes.
@@ -138,21 +138,23 @@ def summary(target: str, manifest: Manifest, keys: str, begun_ns: int) -> str:
     seconds = (clock.monotonic_ns() - begun_ns) / clock.NS_PER_S
     return (
         f"{target}: {keys}, {progress.size_text(manifest.total_bytes)}, revision {manifest.revision}, index"
-        f" {manifest.index}, of {manifest.created}, in {seconds:.1f} s."
+        f" {manifest.index}, as of {manifest.created}, in {seconds:.1f} s."
     )
 
 
 def _unpack(tar: _TarReader, directory: Path) -> Manifest:
     name, size_bytes = tar.member()
     if name != MANIFEST_NAME or size_bytes > _MANIFEST_BYTES_MAX:
-        raise CorruptData(f"what came begins with {name!r}: it is no backup")
+        raise CorruptData(f"the node sent an invalid backup: its first file, {name!r}, is not a valid manifest")
     try:
         manifest = checkpoint.parse(json.loads(b"".join(tar.content(size_bytes))))
     except (ValueError, RecursionError) as error:
-        raise CorruptData(f"the manifest of the backup is not JSON: {error}") from error
+        raise CorruptData(f"the backup's manifest is not valid JSON: {error}") from error
     for file in manifest.files:
         if tar.member() != (file.name, file.bytes):
-            raise CorruptData(f"the backup does not go on with {file.name} of {file.bytes} bytes, as its manifest says")
+            raise CorruptData(
+                f"the backup does not match its manifest: expected the file {file.name} ({file.bytes} bytes) next"
+            )
         _write(tar.content(file.bytes), file, directory)
     tar.finish()
     return manifest
@@ -168,7 +170,7 @@ def _write(content: Iterator[bytes], file: ManifestFile, directory: Path) -> Non
                 view = view[output.write(view) :]
         os.fsync(output.fileno())
     if digest.hexdigest() != file.sha256:
-        raise CorruptData(f"{file.name} arrived damaged: its checksum is not the manifest's")
+        raise CorruptData(f"{file.name} arrived damaged: its checksum does not match the manifest")
 
 
 class _TarReader:
@@ -186,11 +188,11 @@ class _TarReader:
         try:
             header = tarfile.TarInfo.frombuf(self._read(tarfile.BLOCKSIZE), "utf-8", "surrogateescape")
         except tarfile.HeaderError as error:
-            raise CorruptData(f"what came is no backup: {error}") from error
+            raise CorruptData(f"the node sent an invalid backup: {error}") from error
         if not header.isreg():
-            raise CorruptData(f"{header.name!r} in the backup is no plain file")
+            raise CorruptData(f"{header.name!r} in the backup is not a regular file")
         if header.size < 0:
-            raise CorruptData(f"{header.name!r} in the backup is said to have {header.size} bytes")
+            raise CorruptData(f"{header.name!r} in the backup has an invalid size of {header.size} bytes")
         return header.name, header.size
 
     def content(self, size_bytes: int) -> Iterator[bytes]:
@@ -206,7 +208,7 @@ class _TarReader:
         """Read the rest of the archive, and raise CorruptData unless it is all zeros."""
         while self._left:
             if any(self._read(min(_CHUNK_BYTES, self._left))):
-                raise CorruptData("the backup goes on behind what its manifest names")
+                raise CorruptData("the backup contains unexpected data after the last file in its manifest")
 
     def _read(self, size_bytes: int) -> bytes:
         """Read exactly `size_bytes`. Raises Unavailable if the stream ends or fails before that."""
@@ -217,7 +219,7 @@ class _TarReader:
             except (OSError, http.client.HTTPException) as error:
                 raise self._broken(str(error)) from error
             if not part or len(part) > self._left:
-                raise self._broken("the node ended it")
+                raise self._broken("the node closed the connection")
             data += part
             self._left -= len(part)
             self._on_bytes(len(part))
@@ -225,7 +227,10 @@ class _TarReader:
 
     def _broken(self, reason: str) -> Unavailable:
         came = self._size_bytes - self._left
-        return Unavailable(f"the backup broke off after {came} of {self._size_bytes} bytes: {reason}; nothing is left")
+        return Unavailable(
+            f"the backup was interrupted after {came} of {self._size_bytes} bytes: {reason}; the incomplete copy was"
+            " deleted"
+        )
 
 
 def _staging_path(target: Path) -> Path:

@@ -21,8 +21,8 @@ _KINDS = ("no-op", "command", "membership")
 """The names of the entry kinds, indexed by Raft's `EntryKind`. A test keeps the two in sync."""
 _NO_VOTE = -1
 _REBUILD_ADVICE = (
-    "The node will not start on it, rather than vote with a part of its log. Do not mend or delete files by hand:"
-    " `launcher.py rebuild NODE` makes it anew from its peers."
+    "The node will not start with a damaged log. Do not edit or delete the files; run `vaultdb rebuild NODE` to copy"
+    " the data from the other nodes."
 )
 
 
@@ -36,14 +36,14 @@ def find_segments(path: Path) -> list[tuple[Path, int, bool]]:
         directory, wanted = path.parent, path.name.removesuffix(".log")
         numbers = segment_numbers(directory)
         if not wanted.isdigit() or int(wanted) not in numbers:
-            raise NotFound(f"{path} is no log segment: those are named like {segment_path(Path(), 1)}")
+            raise NotFound(f"{path} is not a log segment; expected a file name such as {segment_path(Path(), 1)}")
         return [(path, int(wanted), int(wanted) >= _first_open(directory, numbers))]
     if not path.is_dir():
-        raise NotFound(f"there is no {path}")
+        raise NotFound(f"{path} does not exist")
     directory = path / "log" if (path / "log").is_dir() else path
     numbers = segment_numbers(directory)
     if not numbers:
-        raise NotFound(f"{path} holds no log: no file in it is named like {segment_path(Path(), 1)}")
+        raise NotFound(f"{path} contains no log segments (files with names such as {segment_path(Path(), 1)})")
     first_open = _first_open(directory, numbers)
     return [(segment_path(directory, number), number, number >= first_open) for number in numbers]
 
@@ -129,7 +129,7 @@ def _line(row: dict[str, Any]) -> str:
             f"{_notes(header)}\n    membership {json.dumps(header['membership'])}"
         )
     if row["row"] == "end":
-        behind = f", {row['bytes_behind']:,} bytes behind it" if row["bytes_behind"] else ""
+        behind = f", followed by {row['bytes_behind']:,} bytes" if row["bytes_behind"] else ""
         return f"  {row['offset']:>10}  end: {row['state']}{behind}"
     return f"  {row['offset']:>10}  {row['bytes']:,} bytes: {_hard_state(row)}{_notes(row)}{_entries(row['entries'])}"
 
@@ -198,8 +198,8 @@ def end_of(path: Path) -> LogEnd:
             end, found = _end_in(segment, segment.header)
             if segment.ending(end).state is not SegmentState.DAMAGED:
                 return found
-        raise CorruptData(f"{file} is damaged, in data that was durable")
-    raise NotFound(f"{path} holds no log: it was only being begun")
+        raise CorruptData(f"{file} is damaged in data that had been synced to disk")
+    raise NotFound(f"{path} contains no log: its first segment was never completely written")
 
 
 def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
@@ -297,25 +297,26 @@ class _LogVerifier:
             self._faults.append(f"Segments {missing} are missing between {header.number} and {newer.number}.")
         if (newer.cluster, newer.node) != (header.cluster, header.node):
             self._faults.append(
-                f"Segment {newer.number} is of node {newer.node} of cluster {newer.cluster!r},"
-                f" segment {header.number} of node {header.node} of {header.cluster!r}."
+                f"Segment {newer.number} belongs to node {newer.node} of cluster {newer.cluster!r}, but segment"
+                f" {header.number} belongs to node {header.node} of {header.cluster!r}."
             )
         elif newer.version == header.version and newer.log_id != header.log_id:
-            self._faults.append(f"Segments {header.number} and {newer.number} are of two logs of this node.")
+            self._faults.append(f"Segments {header.number} and {newer.number} belong to different logs of this node.")
 
     def _check_end(self, segment: SegmentFile, ending: SegmentEnd, last_index: int) -> None:
         name, (state, offset, left) = segment.path.name, ending
         if state is SegmentState.DAMAGED:
-            where = "in its header" if segment.header is None else f"at offset {offset}, behind index {last_index}"
-            self._faults.append(f"{name} is damaged {where}, in data that was durable.")
+            where = "in its header" if segment.header is None else f"at offset {offset}, after index {last_index}"
+            self._faults.append(f"{name} is damaged {where}, in data that had been synced to disk.")
         elif state is SegmentState.TORN:
             self._remarks.append(
-                f"{name}: torn tail: {left:,} bytes behind offset {offset} are of a write that was never acknowledged."
-                " Nothing is to be done: the node removes them when it starts."
+                f"{name}: torn tail: {left:,} bytes after offset {offset} belong to a write that was never"
+                " acknowledged. No action is needed: the node removes them when it starts."
             )
         elif state is SegmentState.UNBORN:
             self._remarks.append(
-                f"{name} was being begun and holds nothing. Nothing is to be done: the node removes it when it starts."
+                f"{name} is an incomplete new segment without records. No action is needed: the node removes it when"
+                " it starts."
             )
 
     def verdict(self, *, is_whole_log: bool) -> LogVerdict:
@@ -330,6 +331,9 @@ class _LogVerifier:
         _, last_index, commit = self._ranges[0]
         for (base, _, _), (_, older_last, _) in zip(self._ranges, self._ranges[1:], strict=False):
             if base > older_last:
-                self._faults.append(f"A segment follows index {base}, but the one before it ends at {older_last}.")
+                self._faults.append(
+                    f"The log has a gap: a segment starts after index {base}, but the previous one ends at"
+                    f" {older_last}."
+                )
         if commit > last_index:
-            self._faults.append(f"The log ends at index {last_index}, but {commit} was committed.")
+            self._faults.append(f"The log ends at index {last_index}, but index {commit} was committed.")

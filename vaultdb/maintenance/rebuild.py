@@ -124,7 +124,7 @@ class Rebuild:
             else:
                 row = find_member(self._cluster.members(), self._name)
                 if row is None or not (row["connected"] and row["caught_up"]):
-                    raise Unavailable(f"the rebuild of {self._name} that was begun has not replaced its data")
+                    raise Unavailable(f"an earlier rebuild of {self._name} was interrupted before it replaced the data")
             self._clean_up(self._config.data_path / plan.aside, discard=False)
 
     def _catch_up(
@@ -155,12 +155,12 @@ class Rebuild:
         document = self._cluster.members()
         row = find_member(document, self._name)
         if plan is not None and not self._is_obsolete(plan, row):
-            self._notify(f"The rebuild of {self._name} that was begun goes on.")
+            self._notify(f"Resuming the interrupted rebuild of {self._name}.")
             if row is not None and not plan.moved:
                 self._prepare_removal(document, row, force=force)
             return plan
         if row is None:
-            raise Unavailable(f"{self._name} is no member of the cluster; add it with `node --join`")
+            raise Unavailable(f"{self._name} is not a member of the cluster; add it with `node --join`")
         self._prepare_removal(document, row, force=force)
         plan = RebuildPlan(_address(row), self._unused_aside_name(), row["role"] in _VOTING_ROLES, row["incarnation"])
         self._plan_file.write(plan)
@@ -181,7 +181,7 @@ class Rebuild:
             if _responds(node):  # it may be cut off from the leader
                 raise _runs_elsewhere(self._name)
         if document["leader"] == row["id"]:
-            self._notify(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
+            self._notify(f"Transferred leadership from {self._name} to node {self._cluster.transfer(None)['leader']}.")
 
     def _is_obsolete(self, plan: RebuildPlan, row: Document | None) -> bool:
         """Return whether `plan`, the saved state of a rebuild, was left over from an earlier rebuild that someone
@@ -240,7 +240,7 @@ class Rebuild:
             self._check(document, row, force=True)
             self._cluster.change({"change": "remove", "id": row["id"]})
             reach("rebuild.removed")
-            self._notify(f"{self._name} is no member for now.")
+            self._notify(f"Temporarily removed {self._name} from the cluster.")
         others = [_address(other) for other in document["members"] if other["name"] not in (None, self._name)]
         identity = JoinedIdentity(self._config.cluster.name, document["cluster_id"], plan.me, (*others, plan.me))
         identity.write(node.identity_path)
@@ -255,11 +255,11 @@ class Rebuild:
             checkpoint.sync_directory(node.data_dir)
             node.supervisor_status_path.unlink(missing_ok=True)  # the recorded failure concerns the old data
         except OSError as error:
-            raise IoFailed(f"{node.data_dir} cannot be emptied into {aside}: {error.strerror}") from error
+            raise IoFailed(f"cannot move the contents of {node.data_dir} to {aside}: {error.strerror}") from error
         reach("rebuild.emptied")
         self._plan_file.write(replace(plan, moved=True))
         reach("rebuild.moved")
-        self._notify(f"Its data is in {aside} now.")
+        self._notify(f"Moved its old data to {aside}.")
 
     def _wait_until_disconnected(self) -> Document:
         """Wait until the cluster has no connection to the node, and return the member list (/cluster/members).
@@ -293,8 +293,8 @@ class Rebuild:
             reach("rebuild.added")
             row = find_member(document, self._name)
             if row is None:
-                raise Unavailable(f"{self._name} was added and is no member any more: somebody has removed it")
-            self._notify(f"{self._name} is a learner (id {row['id']}).")
+                raise Unavailable(f"{self._name} was removed from the cluster during the rebuild")
+            self._notify(f"Added {self._name} as a learner (id {row['id']}).")
         me = _address(row)
         others = [_address(other) for other in document["members"] if other["name"] not in (None, self._name)]
         node = self._node(me, (*others, me))
@@ -310,7 +310,11 @@ class Rebuild:
             timeout_ms = self._config.supervisor.stop_deadline_ms + _STOP_GRACE_MS
             self._notify(control.send_command(cluster.config, "restart", node=self._name, timeout_ms=timeout_ms) + ".")
         else:
-            self._notify(f"No launcher keeps {self._name}: start it now, as it was started before; this command waits.")
+            self._notify(
+                f"{self._name} is not managed by a launcher, so start it now in the usual way; this command will wait"
+                " for"
+                " it."
+            )
 
     def _stop(self, node: NodeConfig) -> None:
         """Stop the node cleanly, or kill it if that takes too long. Its data is being discarded anyway."""
@@ -325,8 +329,8 @@ class Rebuild:
             identity.signal(signal.SIGKILL)
         left = processes.wait_until_gone(left, _STOP_GRACE_MS)
         if left:
-            raise Unavailable(f"still running: pid {', '.join(str(one.pid) for one in left)} of {self._name}")
-        self._notify(f"{self._name} is stopped.")
+            raise Unavailable(f"{self._name} did not stop in time (pid {', '.join(str(one.pid) for one in left)})")
+        self._notify(f"Stopped {self._name}.")
 
     def _wait_until_caught_up(
         self, node: NodeConfig, progress: Callable[[int], AbstractContextManager[Advance]]
@@ -346,7 +350,7 @@ class Rebuild:
                     stall_timer = _StallTimer(self._name)
                     advance(now_at - reached)
                     reached = now_at
-                stall_timer.wait(f"stands at index {reached}")
+                stall_timer.wait(f"it is still at index {reached}")
             advance(row["match_index"] - reached)
 
     def _promote(self, node: NodeConfig) -> None:
@@ -355,8 +359,8 @@ class Rebuild:
             try:
                 self._cluster.change({"change": "promote", "id": node.id})
             except (ChangeRefused, Unavailable) as error:  # it fell behind again, or the leader changed
-                stall_timer.wait(f"is not promoted: {error}")
-        self._notify(f"{self._name} is a voter.")
+                stall_timer.wait(f"it cannot be promoted: {error}")
+        self._notify(f"{self._name} is now a voter.")
 
     def _wait_until_ready(self, node: NodeConfig) -> None:
         """Wait until the node answers requests. Its log can catch up before its storage and api processes have started.
@@ -407,7 +411,7 @@ class Rebuild:
             return None
         row = find_member(document, self._name)
         if row is None:
-            raise ChangeRefused(f"{self._name} is no member any more: somebody has removed it")
+            raise ChangeRefused(f"{self._name} was removed from the cluster during the rebuild")
         return row
 
 
@@ -421,7 +425,10 @@ class _StallTimer:
     def wait(self, state: str) -> None:
         """Sleep for one poll interval. After the deadline, raise Unavailable with `state` in the message instead."""
         if clock.ms_until(self._deadline_ns) <= 0:
-            raise Unavailable(f"{self._name} {state}, for {STALLED_MS // 1000} s; run the same command again to resume")
+            raise Unavailable(
+                f"{self._name} has made no progress for {STALLED_MS // 1000} s ({state}); run the same command again"
+                " to resume"
+            )
         clock.sleep_ms(_POLL_MS)
 
 
@@ -439,11 +446,13 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
     needed = len(voters) // 2 + 1  # a quorum for the removal; the later promotion needs no larger one
     if connected < needed:
         raise Unavailable(
-            f"{name} cannot be rebuilt: {connected} of the other voters are connected, and {needed} are needed to"
-            " decide without it"
+            f"{name} cannot be rebuilt: {connected} of the other voters are connected, but a quorum requires {needed}"
         )
     if document["leader"] == row["id"] and not force:
-        raise Unavailable(f"{name} leads, so its disk works; --force hands the leadership over first")
+        raise Unavailable(
+            f"{name} is the leader, so its disk appears to work; use --force to transfer leadership and rebuild it"
+            " anyway"
+        )
 
 
 def _responds(node: NodeConfig) -> bool:
@@ -466,8 +475,8 @@ def _check_disk(node: NodeConfig) -> None:
     parent = node.config.data_path
     if node.data_dir.exists() and node.data_dir.stat().st_dev != parent.stat().st_dev:
         raise Unavailable(
-            f"{node.name} cannot be rebuilt: {node.data_dir} is on another disk than {parent}, so its data cannot be"
-            f" moved aside; mount the disk at {parent}, or give the node a new directory with `node --join`"
+            f"{node.name} cannot be rebuilt: {node.data_dir} is on a different disk from {parent}, so its data cannot"
+            f" be moved aside; mount the disk at {parent}, or give the node a new directory with `node --join`"
         )
 
 

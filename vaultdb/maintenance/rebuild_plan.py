@@ -43,14 +43,16 @@ class RebuildPlanFile:
             fields = json.loads(self.path.read_text(encoding="utf-8"))
             me = configuration.node_address(fields["me"], str(self.path))
             if not re.fullmatch(rf"{me.name}\.damaged-\d+", fields["aside"]):
-                raise ValueError(f"{fields['aside']!r} is no name that it gives")
+                raise ValueError(f"invalid directory name {fields['aside']!r}")
             return RebuildPlan(me, fields["aside"], fields["votes"], fields["incarnation"], fields["moved"])
         except FileNotFoundError:
             return None
         except OSError as error:
             raise IoFailed(f"{self.path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, RecursionError, ConfigInvalid) as error:
-            raise Unavailable(f"{self.path} is no plan of a rebuild: {error}; delete it to begin anew") from error
+            raise Unavailable(
+                f"{self.path} is not a valid rebuild plan: {error}; delete it, and run the rebuild again"
+            ) from error
 
     def write(self, plan: RebuildPlan) -> None:
         make_data_dir(self.path.parent)

@@ -87,7 +87,7 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
     node = config.node(chosen[0].id)
     is_taken = not disks.is_empty_or_missing(node.data_dir)
     if is_taken and node.data_dir.resolve() != source.resolve():
-        raise Unavailable(f"there is data already: {node.data_dir}; move it away first, or choose another --data")
+        raise Unavailable(f"data already exists in {node.data_dir}; move it away first, or choose another --data")
     for directory in (node.data_dir, *(other.node.data_dir for other in stopped_node.find_local(config)[0])):
         if directory.is_mount() and not directory.is_symlink():
             raise Unavailable(f"{directory} is a mount point, which cannot be moved aside; choose another --data")

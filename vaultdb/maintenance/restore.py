@@ -174,7 +174,7 @@ def check_targets(config: Config, nodes: Sequence[NodeConfig]) -> None:
     check_restored(config.data_path)
     taken = [str(node.data_dir) for node in nodes if not disks.is_empty_or_missing(node.data_dir)]
     if taken:
-        raise Unavailable(f"there is data already: {', '.join(taken)}; move it away first, or choose another --data")
+        raise Unavailable(f"data already exists in {', '.join(taken)}; move it away first, or choose another --data")
 
 
 def check_free_space(directories: Sequence[Path], copy_bytes: int) -> None:
@@ -187,7 +187,7 @@ def check_free_space(directories: Sequence[Path], copy_bytes: int) -> None:
         needed[existing.stat().st_dev] += copy_bytes
         free_bytes, needed_bytes = disks.free_bytes(existing), needed[existing.stat().st_dev]
         if free_bytes < needed_bytes:
-            raise IoFailed(f"{existing} has {free_bytes} bytes free; the copies need at least {needed_bytes}")
+            raise IoFailed(f"{existing} has {free_bytes} bytes free, but the restore needs at least {needed_bytes}")
 
 
 @contextlib.contextmanager
@@ -219,7 +219,7 @@ def copy_verified(source: Path, manifest: Manifest, targets: list[Path], on_byte
         if file.name not in there:
             faults.append(f"{file.name} is missing")
         elif not _copy(source / file.name, file, targets, on_bytes):
-            faults.append(f"{file.name} is damaged: it is not as the manifest describes it")
+            faults.append(f"{file.name} is damaged: its size or checksum does not match the manifest")
     if faults:
         raise CorruptData(f"{source}: " + "; ".join(faults))
     for target in targets:
@@ -257,7 +257,9 @@ def _bump_revision(
     try:
         position = engine.position()
         if position != (manifest.index, manifest.revision, manifest.clock_ms):
-            raise CorruptData(f"the database of the backup is at {position}, which is not what its manifest says")
+            raise CorruptData(
+                f"the backup is damaged: its database is at {position}, which does not match its manifest"
+            )
         tokens = restored_tokens.plan(engine, keep_tokens=keep_tokens)
         bumped = position._replace(revision=position.revision + revisions_bump)
         gap = RestoreGap(position.revision, bumped.revision, clock.wall_ms())

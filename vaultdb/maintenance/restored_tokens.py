@@ -45,7 +45,7 @@ def _notice(table: TokenTable, *, keep_tokens: bool) -> Iterator[str]:
         yield f"These roles were kept, with their limits: {', '.join(role.name for role in table.roles)}."
     if valid and keep_tokens:
         yield f"These tokens were kept: {', '.join(token.name for token in valid)}."
-        yield "Warning: later revocations, and later changes of rights and limits, are undone. Repeat them."
+        yield "Warning: later revocations, and later changes to rights and limits, have been undone. Apply them again."
     elif valid:
         yield (
             "Tokens were not kept (see --keep-tokens), so only the root token works. Once the cluster is running, use"

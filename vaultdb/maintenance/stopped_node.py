@@ -45,7 +45,7 @@ class StoppedNode(NamedTuple):
 
 def unconfirmed_text(entries: int) -> str:
     if entries == 0:
-        return "All of it was committed."
+        return "All entries were committed."
     if entries == 1:
         return "It is not known whether the last entry was committed."
     return f"It is not known whether the last {entries} entries were committed."
@@ -61,7 +61,7 @@ def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
             try:
                 found.append(StoppedNode(node, read_log_end(node.data_dir)))
             except VaultError as error:
-                faults.append(f"{node.name} is skipped: {error}.")
+                faults.append(f"Skipped {node.name}: {error}.")
     return found, faults
 
 
@@ -76,7 +76,7 @@ def most_up_to_date(config: Config, warn: Callable[[str], None]) -> NodeConfig:
     """Return the local node with the newest log, and warn about each unreadable one. Raises Unavailable."""
     found, faults = find_local(config)
     if not found:
-        message = f"no node has data in {config.data_path} that can be read; see --node."
+        message = f"no node has readable data in {config.data_path}; use --node to back up a running node."
         raise Unavailable(" ".join([message, *faults]))
     check_one_cluster(found, "choose one with --node")
     for fault in faults:
@@ -90,7 +90,7 @@ def read_log_end(node_dir: Path) -> LogEnd:
     Raises Unavailable if the log is missing or empty, CorruptData, or IoFailed.
     """
     if not (node_dir / "log").is_dir():
-        raise Unavailable(f"{node_dir} is no data directory of a node: it has no log")
+        raise Unavailable(f"{node_dir} is not a node's data directory: it contains no log")
     try:
         end = loginspect.end_of(node_dir)
     except NotFound as error:
@@ -98,7 +98,7 @@ def read_log_end(node_dir: Path) -> LogEnd:
     except OSError as error:
         raise IoFailed(f"{error.filename or node_dir}: {error.strerror}") from error
     if end.index == 0:
-        raise Unavailable(f"{node_dir} has nothing in its log: its node was never part of a cluster")
+        raise Unavailable(f"the log in {node_dir} is empty, because the node was never part of a cluster")
     return end
 
 

@@ -96,7 +96,7 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
         return None
     name, consensus = probed.node.name, probed.answer.get("consensus")
     if not consensus:
-        raise _cannot_compare(probed, "its consensus process does not answer")
+        raise _cannot_compare(probed, "its consensus process is not responding")
     if probed.cluster_id is None:
         return None
     if probed.serves or probed.answer.get("leader_id") is not None:
@@ -106,8 +106,8 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
                 " use `rebuild`"
             )
         raise Unavailable(
-            f"{name} serves in another cluster of this name. Add this node to that cluster without its old data or, if"
-            " that cluster lacks the data you need, stop all its nodes first"
+            f"{name} is running in another cluster with the same name. Add this node to that cluster without its old"
+            " data or, if that cluster lacks the data you need, stop all its nodes first"
         )
     if "last_term" not in consensus:
         raise _cannot_compare(probed, "its release does not report the term of its last entry")
@@ -145,8 +145,8 @@ def _check_one_cluster(mine: LogEnd, others: Sequence[Survivor]) -> None:
     for other in others:
         if other.end.cluster_id != mine.cluster_id:
             raise Unavailable(
-                f"{other.name} belongs to another cluster of this name, which may have been recovered earlier. Start"
-                " that cluster, or move the data that you do not need out of the way"
+                f"{other.name} belongs to another cluster with the same name, which may have been recovered earlier."
+                " Start that cluster, or move the data that you do not need out of the way"
             )
 
 
@@ -155,8 +155,8 @@ def _check_newest(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> Non
     best = max(others, key=lambda other: other.end.position, default=None)
     if best is not None and best.end.position > mine.position:
         raise Unavailable(
-            f"{best.name} has more: its last entry has term {best.end.term} and index {best.end.index}, while {source}"
-            f" ends at term {mine.term} and index {mine.index}; recover from that node"
+            f"{best.name} has newer data: its last entry has term {best.end.term} and index {best.end.index}, while"
+            f" {source} ends at term {mine.term} and index {mine.index}; recover from that node"
         )
 
 
@@ -164,6 +164,6 @@ def _check_minority(mine: LogEnd, others: Sequence[Survivor]) -> None:
     left = mine.voters & {mine.node, *(other.end.node for other in others)}
     if len(left) > len(mine.voters) // 2:
         raise Unavailable(
-            f"{len(left)} of the {len(mine.voters)} voters are left, which is a majority: start them, and nothing is"
-            " lost. If some of their data is unusable, move it out of the way first"
+            f"recovery is not needed: {len(left)} of the {len(mine.voters)} voters are left, which is a majority."
+            " Start them, and no writes will be lost. If some of their data is unusable, move it out of the way first"
         )

@@ -19,7 +19,7 @@ def load(directory: Path) -> Manifest:
     incomplete, or IoFailed.
     """
     if not directory.is_dir():
-        raise Unavailable(f"there is no backup {directory}")
+        raise Unavailable(f"there is no backup at {directory}")
     try:
         return checkpoint.load(directory)
     except OSError as error:
@@ -40,7 +40,9 @@ def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], No
     """
     found = inspection.inspect(directory, on_keys)
     if found.position != (manifest.index, manifest.revision, manifest.clock_ms):
-        raise CorruptData(f"the database of {directory} is at {found.position}; its manifest says something else")
+        raise CorruptData(
+            f"the backup {directory} is damaged: its database is at {found.position}, which does not match its manifest"
+        )
     return found
 
 
@@ -57,7 +59,9 @@ def read_all(directory: Path, manifest: Manifest) -> DatabaseSummary:
 def check_history(name: str, found: DatabaseSummary) -> None:
     """Raise CorruptData if the backup called `name` lacks part of its retained history. Its keys can be restored."""
     if found.missing_retained:
-        raise CorruptData(f"{name} lacks {found.missing_retained:,} of the records that its retention rules keep")
+        raise CorruptData(
+            f"{name} is missing {found.missing_retained:,} of the history records that its retention rules require"
+        )
 
 
 def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
@@ -78,4 +82,4 @@ def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str) ->
         mark_verified(directory, manifest, target_dir)
         return f"{found.keys:,} keys"
     except (IoFailed, OSError) as error:  # the backup is complete, but reading it needs space in TMPDIR
-        return f"keys not read ({error}; verify it later)"
+        return f"keys not verified ({error}; run `backup verify` later)"

@@ -71,8 +71,8 @@ def map_cache(config: Config) -> mmap.mmap:
     try:
         return mmap.mmap(-1, config.cache_bytes)
     except OSError as error:
-        fault = f"a cache of {config.cache_bytes >> 20:,} MiB cannot be reserved: {error.strerror}"
-        raise ConfigInvalid("storage.cache_bytes and api.cache_bytes", [fault]) from error
+        fault = f"cannot allocate a cache of {config.cache_bytes >> 20:,} MiB: {error.strerror}"
+        raise ConfigInvalid("api.cache_bytes", [fault]) from error
 
 
 def limit_bytes(root: Path = Path("/")) -> int | None:

@@ -112,7 +112,7 @@ def make_data_dir(path: Path) -> None:
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise IoFailed(f"the directory {path} cannot be made: {_obstacle(path, error)}") from error
+        raise IoFailed(f"cannot create the directory {path}: {_obstacle(path, error)}") from error
 
 
 def _obstacle(path: Path, error: OSError) -> str:
@@ -120,7 +120,7 @@ def _obstacle(path: Path, error: OSError) -> str:
     if not nearest.is_dir():
         return f"{nearest} is not a directory"
     if error.errno == errno.ENOENT:  # although the parent exists, as in /proc
-        return f"the file system of {nearest} takes no new directories"
+        return f"the file system of {nearest} does not allow new directories"
     return os.strerror(error.errno or 0)
 
 
@@ -135,7 +135,9 @@ def check_space(path: Path) -> None:
     free_blocks = disk.f_bavail if os.geteuid() else disk.f_bfree
     free_bytes = free_blocks * disk.f_frsize
     if disk.f_blocks and free_bytes < START_BYTES_MIN:
-        needed = f"{free_bytes // limits.KIB} KiB are free, a start needs {START_BYTES_MIN // limits.KIB}"
+        needed = (
+            f"{free_bytes // limits.KIB} KiB are free, but a node needs {START_BYTES_MIN // limits.KIB} KiB to start"
+        )
         raise IoFailed(f"{path}: {os.strerror(errno.ENOSPC)} ({needed})")
 
 
@@ -153,10 +155,12 @@ def restoring_dir(data_path: Path) -> Path:
 def check_restored(data_path: Path) -> None:
     """Raise WrongIdentity if a restore into `data_path` was interrupted, so that only some nodes may have the data."""
     if (restoring_dir(data_path) / RECOVERY_NAME).exists():
-        raise WrongIdentity(f"a recovery in {data_path} was interrupted; give the same `recover` again: it goes on")
+        raise WrongIdentity(
+            f"a recovery in {data_path} was interrupted; run the same `recover` command again to finish it"
+        )
     if restoring_dir(data_path).exists():
         raise WrongIdentity(
-            f"a restore into {data_path} was interrupted; delete the directories of its nodes, then"
+            f"a restore into {data_path} was interrupted; delete the node directories in it, then delete"
             f" {restoring_dir(data_path)}, and restore again"
         )
 
@@ -188,7 +192,7 @@ def _check_private(level: Path) -> None:
     elif found.st_uid != os.getuid():
         fault = f"belongs to user id {found.st_uid}, not to {os.getuid()}"
     elif mode & 0o077:
-        fault = f"is open to others: mode {mode:04o}, not 0700"
+        fault = f"is accessible to other users: its mode is {mode:04o}, but must be 0700"
     else:
         return
     raise ConfigInvalid("runtime directory", [f"{level} {fault}"])

@@ -171,11 +171,15 @@ def exit_with_outcome_of(
     except Fatal as error:
         code = error.exit_code
         exit_message.write(str(error))
-        logs.logger("process").error("ended by a fatal error", error=str(error), kind=error.code, exit_code=int(code))
+        logs.logger("process").error(
+            "exiting after a fatal error", error=str(error), kind=error.code, exit_code=int(code)
+        )
     except ConfigInvalid as error:
         code = ExitCode.CONFIG
         exit_message.write(str(error))
-        logs.logger("process").error("ended by a fatal error", error=str(error), kind=error.code, exit_code=int(code))
+        logs.logger("process").error(
+            "exiting after a fatal error", error=str(error), kind=error.code, exit_code=int(code)
+        )
     except BaseException as error:  # noqa: BLE001 (the last frame of the process)
         message = f"{type(error).__name__}: {error}"
         exit_message.write(message)

@@ -57,9 +57,9 @@ class RebuildScheduler:
             return True
         if exit_code == ExitCode.CLEAN:
             self._is_replaced = False
-            self._log.info("the node is rebuilt")
+            self._log.info("rebuild finished")
             return False
         slot.restart_at_ns = now_ns + _RETRY_NS
         if slot.exit_message != previous_message:
-            self._log.error("the node is not rebuilt yet", reason=slot.exit_message)
+            self._log.error("rebuild failed; retrying", reason=slot.exit_message)
         return False

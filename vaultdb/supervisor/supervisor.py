@@ -207,8 +207,8 @@ class Supervisor:
             try:
                 slot.child = self._fork(slot)
             except OSError as error:
-                slot.exit_message = f"it cannot be forked: {error.strerror}"
-                self._log.error(f"{slot.name} cannot be forked", error=str(error))
+                slot.exit_message = f"fork failed: {error.strerror}"
+                self._log.error(f"cannot start {slot.name}", error=str(error))
                 failure = self._ended(slot, ExitCode.IO_FAILED, now_ns, now_ns)
                 if failure is not None:
                     return failure
@@ -279,7 +279,7 @@ class Supervisor:
     def _kill_silent(self, slot: ProcessSlot, child: Child, silent_ns: int) -> None:
         """Kill a silent child, and record what it was blocked on, since it cannot leave an exit message itself."""
         activity = process_state.activity(child.identity.pid)
-        silent = f"it was silent for {silent_ns / NS_PER_S:.1f} s"
+        silent = f"it did not respond for {silent_ns / NS_PER_S:.1f} s"
         slot.exit_message = child.kill_reason = f"{silent} while it was {activity}" if activity else silent
         child.signal(signal.SIGKILL)
         self._write_status(monotonic_ns())  # before logging, which may block on the same disk

@@ -140,7 +140,7 @@ def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.
         last = f"127.0.0.1:{max(ports)}"
         rest = node.launch("import-redis", url, "--cursor", f"{last}/0").stdout
         assert rest == f"copied: {redis.Redis(port=max(ports)).dbsize()}\n"
-        assert "--cursor 7 is not what" in node.launch("import-redis", url, "--cursor", "7", is_checked=False).stderr
+        assert "--cursor 7 is not valid" in node.launch("import-redis", url, "--cursor", "7", is_checked=False).stderr
         redis.Redis(port=ports[0]).cluster("DELSLOTS", 0)
         done = node.launch("import-redis", f"redis://127.0.0.1:{ports[0]}", is_checked=False)
     assert "only 16,383 of the 16,384 slots of this Redis Cluster are served" in done.stderr

@@ -54,7 +54,7 @@ def test_status_without_a_cluster_fails(run: Run) -> None:
 def test_the_data_directory_is_used_verbatim(cluster: LaunchedCluster, run: Run) -> None:
     """Planted bug: a path with an emoji is turned into a different path under the current directory."""
     data = cluster.directory / "\N{GRINNING FACE}"
-    assert f"Nothing is running on {data} on" in run("status", "--data", str(data)).stdout
+    assert f"with the data directory {data}." in run("status", "--data", str(data)).stdout
 
 
 @pytest.mark.parametrize(
@@ -223,14 +223,14 @@ def test_wrong_usage_exits_with_2(run: Run, command: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        ("/dev/null", "cannot be made: /dev/null is not a directory"),
-        ("/proc/x", "cannot be made: the file system of /proc takes no new directories"),
+        ("/dev/null", ": /dev/null is not a directory"),
+        ("/proc/x", ": the file system of /proc does not allow new directories"),
     ],
 )
 def test_an_unusable_data_directory_reports_a_one_line_error(run: Run, command: str, data: str, message: str) -> None:
     refused = run(*command.split(), "--data", data)
     assert refused.exit_code == (ExitCode.IO_FAILED if command.startswith("node") else 1)
-    assert refused.stderr.startswith(f"Error: the directory {data}")
+    assert refused.stderr.startswith(f"Error: cannot create the directory {data}")
     assert message in refused.stderr
     assert refused.stderr.count("\n") == 1
 

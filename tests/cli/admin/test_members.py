@@ -61,7 +61,7 @@ def test_members_as_json(run: Run, members: FakeMembers) -> None:
 def test_the_log_level_is_set_at_each_node(run: Run) -> None:
     """Promise: a node that cannot be reached is named in the error, and the exit status is 1."""
     done = run("log-level", "debug", "node1")
-    assert (done.exit_code, done.stdout) == (0, "node1 logs at level debug; info is configured.\n")
+    assert (done.exit_code, done.stdout) == (0, "node1 now logs at level debug (configured: info).\n")
     partly = run("log-level", "debug")
     assert (partly.exit_code, partly.stdout) == (1, done.stdout)
     assert "node0: no node answers: 127.0.0.1:" in partly.stderr
@@ -112,7 +112,7 @@ def test_newer_formats_are_switched_on(run: Run, members: FakeMembers) -> None:
     members.failure = ChangeRefused("node1 is not heard")
     refused = run("cluster", "upgrade")
     assert (refused.exit_code, refused.stderr) == (1, "Error: node1 is not heard\n")
-    assert run("cluster", "upgrade").stdout == "In use: peers 3, commands 3.\n"
+    assert run("cluster", "upgrade").stdout == "Formats in use: peers 3, commands 3.\n"
     assert "upgrade" not in run("cluster", "version").stdout
 
 
@@ -140,8 +140,8 @@ def test_a_member_is_removed(run: Run, members: FakeMembers) -> None:
 
 
 def test_the_leadership_is_handed_over(run: Run, members: FakeMembers) -> None:
-    assert run("transfer", "node2").stdout == "node2 now leads, in term 5.\n"
-    assert run("transfer").stdout == "extra now leads, in term 5.\n"
+    assert run("transfer", "node2").stdout == "node2 is now the leader, in term 5.\n"
+    assert run("transfer").stdout == "extra is now the leader, in term 5.\n"
     assert members.admin_requests == [2, -1]
 
 

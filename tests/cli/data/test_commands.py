@@ -72,7 +72,7 @@ def test_values_can_be_written_and_read_in_hexadecimal(client: Client[bytes]) ->
     events = output_of("watch", "--from-revision", str(revision), "--limit", "1", "--hex")
     assert events == f"{revision}\tput\tk\tff000b\n"
     wrong = run("put", "k", "xy", "--hex")
-    assert (wrong.exit_code, "not in hexadecimal" in wrong.stderr) == (2, True)
+    assert (wrong.exit_code, "not valid hexadecimal" in wrong.stderr) == (2, True)
     assert run("get", "k", "--hex", "--json").exit_code == run("scan", "--hex", "--json").exit_code == 2
 
 
@@ -222,7 +222,7 @@ def test_without_a_cluster_it_fails_immediately(tmp_path: Path, monkeypatch: pyt
     file.write_text(f'data_dir = "data"\n[[node]]\nid = 0\nname = "node0"\nhost = "127.0.0.1"\n{ports}')
     result = run("get", "k", "--config", str(file), "--data", str(tmp_path))
     assert result.exit_code == 1
-    assert f" start --config {file} --data {tmp_path}`, or name a node" in result.stderr
+    assert f" start --config {file} --data {tmp_path}`, or specify a node" in result.stderr
 
 
 def test_starting_a_cluster_is_not_suggested_for_remote_nodes(tmp_path: Path) -> None:
@@ -235,7 +235,7 @@ def test_starting_a_cluster_is_not_suggested_for_remote_nodes(tmp_path: Path) ->
     file.write_text(f'data_dir = "data"\n[[node]]\nid = 0\nname = "node0"\nhost = "127.1"\n{ports}')
     result = run("get", "k", "--config", str(file))
     assert result.exit_code == 1
-    assert f" status --config {file}` says why" in result.stderr
+    assert f" status --config {file}` for details" in result.stderr
     assert "start --config" not in result.stderr
 
 

@@ -62,8 +62,8 @@ def test_a_prefix_cannot_inject_terminal_escapes(run: Run) -> None:
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (("set", "x"), "Write --all"),
-        (("set", "x", "--all", "--count", "3"), "Write --all"),
+        (("set", "x"), "Specify either --all"),
+        (("set", "x", "--all", "--count", "3"), "Specify either --all"),
         (("set", "x", "--age", "soon"), "'soon' is not a duration"),
         (("remove", "x"), 'no retention rule for the prefix "x"'),
     ],
@@ -87,4 +87,4 @@ def test_a_key_is_purged(run: Run, node: MemoryNode) -> None:
     purge = json.loads(run("history", "config", "--json").stdout.splitlines()[-1])
     assert (purge["revision"], purge["purged"], "time" in purge) == (3, True, True)
     assert len(run("history", "config", "--limit", "1").stdout.splitlines()) == 1
-    assert "Write one KEY" in run("history", "a", "b").output
+    assert "Specify KEY" in run("history", "a", "b").output

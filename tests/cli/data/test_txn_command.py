@@ -99,17 +99,17 @@ def test_the_json_format_is_the_same_as_the_servers(client: Client[bytes], node:
     ("text", "fault"),
     [
         ("", "needs at least one operation"),
-        ("if missing a\nputt a 1", "line 2, 'putt a 1': 'putt' is not one of put, del, get, incr"),
+        ("if missing a\nputt a 1", "line 2, 'putt a 1': unknown operation 'putt'; use one of put, del, get, incr"),
         ("put a", "Missing argument 'VALUE'"),
         ("put a b c", "unexpected extra argument"),
         ("put a 1 --ttl 0", "line 1, 'put a 1 --ttl 0'"),
         ("put a 'b", "No closing quotation"),
         ("if a = 1\nget a", "a comparison must be `if missing KEY`"),
-        ("if value a ~ 1\nget a", "'~' is not one of = != < >"),
+        ("if value a ~ 1\nget a", "'~'; use one of = != < >"),
         ("get a\nif missing a", "every `if` must come before"),
         ("del ''", "line 1"),
         ("incr a x", "is not a valid integer"),
-        ("put a xx --hex", "not in hexadecimal"),
+        ("put a xx --hex", "not valid hexadecimal"),
     ],
 )
 def test_an_error_reports_its_line(text: str, fault: str) -> None:

@@ -77,7 +77,7 @@ def test_a_purged_value_does_not_come_back(archived_vault: ArchivedVault, is_arc
     archived_vault.archived.base()
     exported, warnings = archived_vault.export("--at", "1")
     assert exported == {key: value for key, value in INITIAL.items() if key != "r/secret"}
-    assert ("'r/secret' was purged" in warnings, "key by key" in warnings) == (True, not is_archived)
+    assert ("'r/secret' was purged" in warnings, "checked for purges separately" in warnings) == (True, not is_archived)
     done = run("revert", "r/", "--to", "1", "--archive", archived_vault.archive, "--yes")
     assert "password" not in done.output
     assert archived_vault.client.snapshot("r/").values == {**INITIAL, "r/secret": b"2"}

@@ -81,7 +81,18 @@ def test_status_lists_nodes_and_processes(cluster: LaunchedCluster) -> None:
     cluster.start()
     result = cluster.command("status")
     assert result.returncode == 0, result.stdout
-    for words in ("node2", "follower", "leader", "17", "16", "supervisor", "uptime", "restarts", "MiB", "quorum serve"):
+    for words in (
+        "node2",
+        "follower",
+        "leader",
+        "17",
+        "16",
+        "supervisor",
+        "uptime",
+        "restarts",
+        "MiB",
+        "The cluster is available",
+    ):
         assert words in result.stdout
     assert str(cluster.supervisor_of("node1")) in result.stdout
 
@@ -143,7 +154,7 @@ def test_a_second_start_is_refused(cluster: LaunchedCluster) -> None:
     second = cluster.command("start")
     assert second.returncode == 1
     *_, advice = second.stderr.partition(f"Error: {cluster.data.resolve()} is in use by pid {launcher.pid}: ")
-    assert advice == "the cluster is already running; `status` shows it, and `stop` stops it\n"
+    assert advice == "the cluster is already running; use `status` to inspect it, or `stop` to stop it\n"
     assert cluster.status()["serves"]
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
 
@@ -229,7 +240,7 @@ def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: Launche
         messages.append(line)
         if "Ctrl-C stops" in line:
             break
-    assert "it stays down until `rebuild node1`" in "".join(messages)
+    assert "it stays down until you run `rebuild node1`" in "".join(messages)
     output = cluster.command("status").stdout
     assert "record 17 of node1 is damaged" in output
     assert cluster.finish(started, signal.SIGTERM)[0] == 0
@@ -255,7 +266,7 @@ def test_status_does_not_mistake_a_foreign_node_for_its_cluster(cluster: Launche
     assert cluster.status()["launcher"]["pid"] == psutil.Process(cluster.supervisor_of("node0")).ppid()
     other = cluster.command("status", "--data", str(tmp_path))
     assert other.returncode == 1
-    assert f"Nothing is running on {tmp_path} on this machine." in other.stdout
+    assert f"Nothing is running on this machine with the data directory {tmp_path}." in other.stdout
     record = json.loads(cluster.command("status", "--data", str(tmp_path), "--json").stdout)
     assert (record["serves"], record["launcher"]) == (False, None)
     assert {node["role"] for node in record["nodes"]} == {"down"}
@@ -349,12 +360,12 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
     result = cluster.command("status").stdout
     assert re.search(r"^node2 is down.* Run: python3 \S+ restart node2\b", result, re.MULTILINE)
     assert "node2 is not running" in cluster.command("kill", "node2").stderr
-    assert "node2 serves as follower." in cluster.restart("node2").stdout
+    assert "node2 is serving as follower." in cluster.restart("node2").stdout
     assert len(cluster.starts("node2", "consensus")) == 2
     code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "node2 was killed by SIGKILL; it stays down until `restart node2`" in output
-    assert "node2 was started again" in output
+    assert "node2 was killed by SIGKILL; it stays down until you run `restart node2`" in output
+    assert "node2 was restarted" in output
     assert not cluster.live_processes()
 
 
@@ -363,11 +374,11 @@ def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
     launcher = cluster.start()
     before = cluster.supervisor_of("node2")
     os.kill(before, signal.SIGKILL)
-    wait_until(lambda: len(cluster.starts("node2", "consensus")) == 2, "node2 was started again")
+    wait_until(lambda: len(cluster.starts("node2", "consensus")) == 2, "node2 was restarted")
     assert cluster.supervisor_of("node2") != before
     code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "node2 was killed by SIGKILL; it is started again" in output
+    assert "node2 was killed by SIGKILL; restarting it" in output
 
 
 def test_a_killed_node_whose_processes_die_slowly_is_tried_again(cluster: LaunchedCluster) -> None:
@@ -415,10 +426,14 @@ def test_a_restart_that_cannot_apply_the_configuration_leaves_the_node_running(c
     path = cluster.directory / "config.toml"
     text = path.read_text()
     for old, new, cause in (
-        (f"native_port = {cluster.ports[2]}", "native_port = 1", "has changed in the address of node0"),
-        ("[monitor]", '[cluster]\nname = "other"\n[monitor]', "has changed in cluster.name"),
-        ('name = "node1"', 'name = "other"', "no longer has the node node1"),
-        ('data_dir = "data"', 'data_dir = "other"', f"is running on other data; use --data {cluster.data}"),
+        (f"native_port = {cluster.ports[2]}", "native_port = 1", "has changes to the address of node0"),
+        ("[monitor]", '[cluster]\nname = "other"\n[monitor]', "has changes to cluster.name"),
+        ('name = "node1"', 'name = "other"', "no longer defines the node node1"),
+        (
+            'data_dir = "data"',
+            'data_dir = "other"',
+            f"is running with a different data directory; use --data {cluster.data}",
+        ),
     ):
         path.write_text(text.replace(old, new))
         refused = cluster.command("restart", "node1")
@@ -510,7 +525,7 @@ def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) ->
     os.kill(cluster.starts("node0", "storage")[0], signal.SIGKILL)
     code, output = cluster.finish(launcher)
     assert code == 1
-    assert "node0 ended with exit code 79 (ORPHANED): storage ended 3 times" in output
+    assert "node0 ended with exit code 79 (ORPHANED): storage exited 3 times" in output
     assert not cluster.live_processes()
 
 

@@ -109,7 +109,7 @@ def test_a_torn_tail_is_not_damage_and_is_left_unchanged(harness: Harness) -> No
     verified = run("verify", harness.directory)
     assert verified.exit_code == 0
     assert f"{harness.files[-1].name}: torn tail" in verified.output
-    assert "Nothing is to be done" in verified.output
+    assert "No action is needed" in verified.output
     assert rows_of(harness.directory)[-1]["state"] == "torn"
     assert content_of(harness.directory) == before
     harness.open()
@@ -119,7 +119,7 @@ def test_a_partly_created_segment_is_not_damage(harness: Harness) -> None:
     segment_path(harness.directory, len(harness.files) + 1).write_bytes(b"VLR")
     verified = run("verify", harness.directory)
     assert verified.exit_code == 0
-    assert "was being begun" in verified.output
+    assert "is an incomplete new segment" in verified.output
 
 
 @pytest.mark.parametrize("number", [1, 2, -1])
@@ -168,7 +168,7 @@ def test_missing_and_foreign_segments_are_reported(harness: Harness, tmp_path: P
         other.written(tail.write(None, [entry(index)], harness.segment_bytes))
     middle.write_bytes(segment_path(tmp_path / "other", 2).read_bytes())
     verified = run("verify", harness.directory)
-    assert "are of two logs of this node" in verified.output
+    assert "belong to different logs of this node" in verified.output
     middle.write_bytes(data)
     tail.close()
     other.close()
@@ -178,7 +178,7 @@ def test_a_log_that_is_shorter_than_its_commit_is_damaged(harness: Harness) -> N
     harness.append(entry(12), hard_state=HardState(1, 2, 99))
     verified = run("verify", harness.directory)
     assert verified.exit_code == 1
-    assert "The log ends at index 12, but 99 was committed." in verified.output
+    assert "The log ends at index 12, but index 99 was committed." in verified.output
     harness.append(entry(13), hard_state=HardState(1, 2, 12))
 
 

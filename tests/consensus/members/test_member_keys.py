@@ -164,9 +164,7 @@ def test_a_new_key_in_the_file_is_announced_before_it_is_used(config: Config, ro
 
 def test_a_joining_node_generates_its_keys_and_learns_the_peers_keys(tmp_path: Path) -> None:
     config = configured(tmp_path)
-    with pytest.raises(
-        ConfigInvalid, match="does not have the keys of the other nodes; copy the file from another node"
-    ):
+    with pytest.raises(ConfigInvalid, match="public keys of the other nodes; copy the file from another node"):
         credentials.prepare_joining_node(config, "node1", [{"name": "node0", "public_keys": []}])
     own = credentials.prepare_joining_node(config, "node1", [{"name": "node0", "public_keys": [key(1)]}])
     assert credentials.prepare_joining_node(config, "node1", [{"name": "node1", "public_keys": [own]}]) == own

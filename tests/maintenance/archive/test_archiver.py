@@ -396,7 +396,7 @@ def test_overlapping_segments_are_read_once(tmp_path: Path) -> None:
         timeline.add_segment([b"%d" % index for index in range(first, last + 1)], Position(last, 0, 0))
     entries = timeline.entries(9_998)
     assert [next(entries), next(entries)] == [(9_999, [b"9999", b"10000", b"10001"]), (10_002, [b"10002", b"10003"])]
-    with pytest.raises(CorruptData, match="lacks the entries 10004 to 10005"):
+    with pytest.raises(CorruptData, match="is missing the entries 10004 to 10005"):
         next(entries)
 
 

@@ -108,7 +108,7 @@ def test_a_time_before_an_upgrade_is_refused(tmp_path: Path) -> None:
     write = entry(commands.put([(b"k", b"2")]), stamp_ms=3_000)
     log = [write, pack([versions.NEWEST._asdict()]), pack([4_000, [], START_MS])]
     timeline.add_segment(log, Position(4, 2, START_MS + 4_000))
-    with pytest.raises(NotFound, match="no times before"):
+    with pytest.raises(NotFound, match="cannot restore by time"):
         value_at(tmp_path / "archive", Until(time_ms=START_MS + 2_000))
     assert value_at(tmp_path / "archive", Until(time_ms=START_MS + 4_000)) == 2
 
@@ -116,14 +116,14 @@ def test_a_time_before_an_upgrade_is_refused(tmp_path: Path) -> None:
 def test_a_damaged_segment_is_reported_with_the_last_restorable_time(archive: Path) -> None:
     last = objects(archive, "log")[-1]
     flip_byte(last, 100)
-    with pytest.raises(CorruptData, match=f"{last.name} is damaged.* can be restored is revision 6 "):
+    with pytest.raises(CorruptData, match=f"{last.name} is damaged.* before the damage is revision 6 "):
         value_at(archive, Until())
     assert value_at(archive, Until(revision=6)) == 6
 
 
 def test_a_gap_is_listed_and_only_its_time_range_is_lost(archive: Path) -> None:
     objects(archive, "log")[1].unlink()
-    with pytest.raises(CorruptData, match=r"lacks the entries 4 to 4\. .* is revision 2 "):
+    with pytest.raises(CorruptData, match=r"is missing the entries 4 to 4\. .* is revision 2 "):
         value_at(archive, Until(revision=3))
     assert [value_at(archive, Until(revision=revision)) for revision in (2, 4, 7)] == [2, 4, 7]
     (listed,) = json.loads(CliRunner().invoke(list_archive, [str(archive), "--json"], obj=Setting()).output)
@@ -136,7 +136,7 @@ def test_an_older_base_replaces_a_damaged_one_only_if_the_log_reaches_as_far(arc
     assert value_at(archive, Until()) == 8
     for segment in objects(archive, "log")[1:]:
         segment.unlink()
-    with pytest.raises(CorruptData, match=r"bases/.* is damaged.* lacks the entries .* is revision 2 "):
+    with pytest.raises(CorruptData, match=r"bases/.* is damaged.* is missing the entries .* is revision 2 "):
         value_at(archive, Until())
 
 
@@ -165,7 +165,7 @@ def test_only_an_abandoned_timeline_is_deleted(archive: Path, monkeypatch: pytes
     with monkeypatch.context() as earlier:
         earlier.setattr(clock, "wall_ms", lambda: START_MS + 302_000)  # its last segment is from second 4
         assert "may be in use" in str(delete(archive, old.name, "--yes").exception)
-    assert "ends last" in str(delete(archive, new.timeline.name, "--yes").exception)
+    assert "the most recent one" in str(delete(archive, new.timeline.name, "--yes").exception)
     assert "has no timeline" in str(delete(archive, "..", "--yes").exception)
     assert "to revision 8" in delete(archive, old.name, typed="n\n").output
     assert sorted(archive.rglob("*")) == before

@@ -97,7 +97,7 @@ def test_the_checks_find_a_change_that_a_base_lacks(cluster, config, tmp_path, r
         check.compare_history(config, cluster.timeline, intact, tmp_path, threading.Event())
     for location in () if stored else (tmp_path / "archive", cluster.backup()):
         done = command(config, "backup", "verify", str(location))
-        assert (done.exit_code, "lacks 1 of the records" in done.output) == (1, True)
+        assert (done.exit_code, "is missing 1 of the history records" in done.output) == (1, True)
 
 
 @pytest.mark.parametrize("is_base_ahead", [False, True])

@@ -52,7 +52,7 @@ def test_a_start_on_empty_disks_is_not_restored_by_default(archive, first, confi
     done = command(config, "restore", str(archive), *at)
     assert (done.exit_code, "--timeline" in done.output, first.timeline.name in done.output) == (1, True, True)
     done = command(config, "restore", str(archive), "--timeline", first.timeline.name)
-    assert "the cluster local (id first) at 2023-11-14T22:13:23Z, and has 1 keys" in done.output
+    assert "the cluster local (id first) as of 2023-11-14T22:13:23Z, and contains 1 keys" in done.output
     assert "tape" not in done.output
 
 
@@ -133,5 +133,5 @@ def test_a_fast_clock_on_a_follower_does_not_extend_the_archive(archive: Path, f
     last = first.timeline.spans()[-1].last
     first.timeline.add_segment([b""], last._replace(index=last.index + 1, time_ms=last.time_ms + 3_600_000))
     assert value_at(archive, Until(time_ms=last.time_ms)) == 3
-    with pytest.raises(NotFound, match="does not have that moment"):
+    with pytest.raises(NotFound, match="does not cover that time"):
         value_at(archive, Until(time_ms=last.time_ms + 60_000))

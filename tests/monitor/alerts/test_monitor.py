@@ -115,4 +115,4 @@ def test_each_receiver_is_tried(receiver: WebReceiver, mail_server: Callable[...
     assert "nothing is wrong" in server.mails[0]
     done = subprocess.run(command(tmp_path, "", "--test-alert"), capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (1, "")
-    assert "no receivers of alerts" in done.stderr
+    assert "no alert receivers" in done.stderr

@@ -42,7 +42,7 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
     refused = run("silence", "node1", "2h")
     assert (refused.returncode, "cannot be reached" in refused.stderr) == (1, True)
     with subprocess.Popen(monitor, stderr=subprocess.DEVNULL) as process:
-        eventually("it answers", lambda: run("silence").stdout == "All alerts are sent.\n")
+        eventually("it answers", lambda: run("silence").stdout == "No alerts are silenced.\n")
         output = run("silence", "node1", "2h", "--reason", "new disk")
         confirmation = r"No alerts about node1 are sent until .* UTC \(for (1h59m|2h00m)\): new disk\n"
         assert re.fullmatch(confirmation, output.stdout)
@@ -56,7 +56,7 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
         result = {finding["node"] for body in receiver.bodies for finding in body["findings"]}
         assert "node2" in result
         assert "node1" not in result
-        assert run("silence", "node1", "--end").stdout == "All alerts are sent.\n"
+        assert run("silence", "node1", "--end").stdout == "No alerts are silenced.\n"
         eventually("it tells of what still holds", lambda: '"node1"' in str(receiver.bodies).replace("'", '"'))
         process.terminate()
         assert "Alerts about node1 are sent again" in process.communicate()[1]
@@ -68,4 +68,4 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
 def test_incomplete_commands_show_their_usage(run: Run, arguments: list[str]) -> None:
     refused = run("silence", *arguments)
     assert refused.returncode == 2
-    assert "Write NODE DURATION, --all DURATION" in refused.stderr
+    assert "Specify NODE DURATION, --all DURATION" in refused.stderr

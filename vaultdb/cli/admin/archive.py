@@ -24,7 +24,7 @@ from vaultdb.runtime import logs
 @click.group("archive", cls=DefaultCommandGroup, default="run", invoke_without_command=True)
 @click.pass_context
 def archive(context: click.Context) -> None:
-    """Keep, list or delete continuous backups. `archive` alone is short for `archive run`."""
+    """Create, list or delete continuous backups. `archive` alone is short for `archive run`."""
     if context.invoked_subcommand is None:
         context.invoke(run_archiver)
 
@@ -43,7 +43,9 @@ def run_archiver(options: ClusterOptions, node: str | None, stopped: bool) -> No
         raise click.UsageError("--stopped cannot be combined with --node.")
     configuration = options.local_cluster().config
     if not configuration.backup.archive:
-        raise ConfigInvalid("backup.archive", ["is not set; it names a directory, or a URL such as s3://bucket/path"])
+        raise ConfigInvalid(
+            "backup.archive", ["is not set; set it to a directory, or to a URL such as s3://bucket/path"]
+        )
     logs.configure(configuration.logging, process="archiver")
     if stopped:
         end = tail.archive_tail(configuration, open_store(configuration.backup.archive))
@@ -79,8 +81,8 @@ def list_archive(options: ClusterOptions, location: str | None, as_json: bool) -
 def delete_timeline(options: ClusterOptions, location: str | None, name: str, yes: bool) -> None:
     """Delete a timeline that is no longer needed. The default is the configured archive.
 
-    A timeline is refused if it ends last, or covers any of the last five minutes. If the command is interrupted, run it
-    again.
+    You cannot delete the most recent timeline, or one that was active within the last five minutes. If the command is
+    interrupted, run it again.
     """
     store = _open(options, location)
     timeline = deletion.deletable_timeline(store, name)
@@ -95,7 +97,7 @@ def delete_timeline(options: ClusterOptions, location: str | None, name: str, ye
 
 def _open(options: ClusterOptions, location: str | None) -> Store:
     if not (location := location or options.load()[0].backup.archive):
-        raise click.UsageError("Name an ARCHIVE, or set backup.archive in the configuration.")
+        raise click.UsageError("Specify an ARCHIVE, or set backup.archive in the configuration.")
     return open_store(location)
 
 

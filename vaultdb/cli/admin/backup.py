@@ -71,7 +71,7 @@ def backups() -> None:
 @backups.command("create")
 @cluster_options
 @click.argument("directory", metavar="DIR", type=ARCHIVE)
-@click.option("--node", "name", metavar="NODE", help="Node that makes the backup; default: the first that can.")
+@click.option("--node", "name", metavar="NODE", help="Node to back up; default: the first one available.")
 @click.option(
     "--local",
     "is_local",
@@ -126,7 +126,7 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
         raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
     target.finish(captured.manifest, keys, started_ns)
     click.echo(
-        f"This is everything that {source} has, up to term {captured.term}, index {captured.manifest.index}."
+        f"The backup contains all data of {source}, up to term {captured.term}, index {captured.manifest.index}."
         f" {stopped_node.unconfirmed_text(captured.unconfirmed)} {_ELSEWHERE}"
     )
 
@@ -136,11 +136,13 @@ def _back_up_running_node(configuration: Config, target: _Target, node: NodeConf
     applied = _receive(configuration, target, _admin_of_one(configuration, node).backup_here)
     advice = f"stop {node.name} and run the command again."
     if (index := consensus.get("last_index")) is None:
-        log = f"It did not report the end of its log, which may have more. To be sure, {advice}"
+        log = f"The node did not report the end of its log, which may contain later writes. To include them, {advice}"
     else:
         log = f"Its log ended at term {consensus.get('last_term', 'unknown')}, index {index}."
-        log += f" To get the rest, {advice}" if index > applied else ""
-    click.echo(f"This is what {node.name} had applied, up to index {applied}. {log} {_ELSEWHERE}")
+        log += f" To include the remaining entries, {advice}" if index > applied else ""
+    click.echo(
+        f"The backup contains the writes that {node.name} had applied, up to index {applied}. {log} {_ELSEWHERE}"
+    )
 
 
 def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
@@ -210,7 +212,7 @@ def _verify_archive(location: str) -> None:
 
 def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary) -> None:
     click.echo(
-        f"{name} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"
+        f"{name} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, as of"
         f" {manifest.created}; state hash {found.digest}."
     )
 
@@ -218,7 +220,9 @@ def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary)
 @click.command("rebuild")
 @cluster_options
 @click.argument("name", metavar="NODE")
-@click.option("--force", is_flag=True, help="Rebuild the node even if it leads; leadership is transferred first.")
+@click.option(
+    "--force", is_flag=True, help="Rebuild the node even if it is the leader; leadership is transferred first."
+)
 @click.option("--discard", is_flag=True, help="Delete the damaged data instead of keeping it.")
 def rebuild_node(options: ClusterOptions, name: str, force: bool, discard: bool) -> None:
     """Rebuild a node's data after a disk failure.

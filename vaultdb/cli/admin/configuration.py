@@ -48,9 +48,10 @@ def write_config(setting: Setting, path: Path | None, hosts: str | None, secure:
         if secure:
             click.echo(f"Clients need {path.parent / 'keys/ca.crt'} (--cacert, or the variable VAULTDB_CACERT).")
             click.echo(
-                f"They also need a token. {path.parent / 'keys/token'} has every right; `token create` makes others."
+                f"They also need a token. The root token is in {path.parent / 'keys/token'}; create others with"
+                " `token create`."
             )
-        click.echo(f"To start them: {program()} start{option}")
+        click.echo(f"To start the cluster: {program()} start{option}")
         return
     path = path or Path("config/production.toml")
     text, nodes = template.for_hosts([host.strip() for host in hosts.split(",")])
@@ -59,12 +60,14 @@ def write_config(setting: Setting, path: Path | None, hosts: str | None, secure:
     for node in nodes:
         click.echo(f"  {node.host}: vaultdb node --id {node.id} --config {shlex.quote(str(path))}")
     if secure:
-        click.echo("Before that, copy the certificates and keys to the same place next to the configuration:")
+        click.echo("First copy the certificates and keys, keeping their paths relative to the configuration file:")
         loaded = config.load(path, environment={})
         _print_copy_instructions(loaded)
         click.echo("On each host, these files must belong to the user that runs the node and the monitor.")
         token = _display_path(loaded.security.token_file)
-        click.echo(f"Also keep {token}, the token that has every right. `vaultdb token create` makes others.")
+        click.echo(
+            f"Also keep the root token, {token}, which has all rights. Create other tokens with `vaultdb token create`."
+        )
 
 
 def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
@@ -81,7 +84,9 @@ def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
 @cluster_options
 @click.argument("names", metavar="[NODE]...", nargs=-1)
 @click.option("--host", metavar="HOST", help="Host of a new NODE that is not in the configuration.")
-@click.option("--new-authority", is_flag=True, help="Only create a new authority; the old ones remain trusted.")
+@click.option(
+    "--new-authority", is_flag=True, help="Only create a new certificate authority; the old ones remain trusted."
+)
 def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None, new_authority: bool) -> None:
     """Create new certificates and keys for the given nodes (default: all) at the paths set in [security].
 
@@ -98,7 +103,8 @@ def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None,
             raise click.UsageError("--new-authority cannot be combined with NODE.")
         path = _display_path(str(credentials.add_authority(loaded)))
         click.echo(
-            f"Added a new authority to {path}. Copy this file to every host and client before you create new keys."
+            f"Added a new certificate authority to {path}. Copy this file to every host and client before you create"
+            " new keys."
         )
         return
     credentials.generate(loaded, names, host)

@@ -21,7 +21,7 @@ from vaultdb.errors import ConfigInvalid
 def examine(options: ClusterOptions, name: str | None, as_json: bool) -> None:
     """Check that this machine meets the requirements for its nodes.
 
-    Without NODE, this concerns all nodes that have their data or their address here. They may be running. If there is
+    Without NODE, this checks all nodes whose data or address is on this machine. They may be running. If there is
     an error, the exit status is 1; warnings do not change it.
 
     The command checks the configuration and environment variables, whether the nodes are secured, and their keys and
@@ -49,7 +49,9 @@ def _checks(options: ClusterOptions, name: str | None) -> list[DoctorCheck]:
         return [DoctorCheck("configuration", CheckLevel.ERROR, str(error))]
     chosen = doctor.local_nodes(config) if name is None else [find_node(config, name)]
     if not chosen:
-        message = "no node of the configuration has an address of this machine; pass the name of the one for it"
+        message = (
+            "no configured node has an address on this machine; specify the node to check, as in `vaultdb doctor NODE`"
+        )
         return [DoctorCheck("configuration", CheckLevel.ERROR, message)]
     return list(doctor.run_checks(config, options.observer(config), chosen))
 

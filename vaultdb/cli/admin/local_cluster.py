@@ -48,7 +48,7 @@ from vaultdb.supervisor.ownership import lock_holder
 @click.command()
 @cluster_options
 @click.option("--nodes", "nodes_max", type=int, metavar="N", help="Start only the first N nodes of the configuration.")
-@click.option("--detach", is_flag=True, help="Run the cluster in the background, and return once it serves.")
+@click.option("--detach", is_flag=True, help="Run the cluster in the background, and return once it is ready.")
 @click.pass_obj
 def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, detach: bool) -> None:
     """Start the cluster and the monitor. Ctrl-C stops them."""
@@ -101,7 +101,8 @@ def announce(configuration: Config, serves: bool, hint: str) -> None:
     if not serves:
         found = health.report_of(view.probe_cluster(configuration), Observer.for_this_process("this command"))
         no_leader = (
-            f"There is no leader after {START_DEADLINE_MS // 1000} s. The nodes keep trying: see `status` and `logs`."
+            f"No leader was elected within {START_DEADLINE_MS // 1000} s. The nodes are still trying; see `status`"
+            " and `logs`."
         )
         echo_if_possible("\n".join(found.format(found.faults)) or no_leader)
     echo_if_possible(hint)
@@ -161,7 +162,11 @@ def _other_data_hint(options: ClusterOptions, configuration: Config) -> str:
     """
     path = options.file()
     found = record.data_dirs_started_with(configuration, path) if path and options.data_dir is None else []
-    return f"that was started with {path} is running on other data; use --data {shlex.quote(found[0])}" if found else ""
+    return (
+        f"that was started with {path} is running with a different data directory; use --data {shlex.quote(found[0])}"
+        if found
+        else ""
+    )
 
 
 def stop_cluster(cluster: record.RunningCluster) -> None:
@@ -186,7 +191,9 @@ def stop_cluster(cluster: record.RunningCluster) -> None:
         deadline_ms += cluster.config.supervisor.stop_deadline_ms + last_writes.DEADLINE_MS
     left = processes.wait_until_gone([*filter(None, [cluster.launcher]), *chain(*living.values())], deadline_ms)
     if left:
-        raise Unavailable(f"still running after {deadline_ms // 1000} s: pid {', '.join(str(one.pid) for one in left)}")
+        raise Unavailable(
+            f"some processes did not stop within {deadline_ms // 1000} s: pid {', '.join(str(one.pid) for one in left)}"
+        )
     for node in nodes:
         if holder := lock_holder(node.lock_path):
             raise Unavailable(f"{node.data_dir} is still in use by {holder}, which may be starting; run `stop` again")
@@ -218,9 +225,9 @@ def kill(options: ClusterOptions, name: str, process: str | None) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def restart(options: ClusterOptions, name: str) -> None:
-    """Restart a node that was killed. If the node is running, it is stopped cleanly first.
+    """Restart a node, or start one that is down. A running node is shut down cleanly first.
 
-    The node reads the configuration again.
+    The node reloads its configuration.
     """
     cluster = options.local_cluster()
     configuration = cluster.config
@@ -230,14 +237,16 @@ def restart(options: ClusterOptions, name: str) -> None:
         raise Unavailable(f"{node.name} is run by systemd, not by a launcher. Use: {unit.systemctl('restart')}")
     launched = record.launched_node_names(configuration)
     if launched and node.name not in launched:
-        raise Unavailable(f"{node.name} is not run by the launcher: start it with the command that it joined with")
+        raise Unavailable(
+            f"{node.name} is not managed by the launcher; start it with its original `vaultdb node` command"
+        )
     if not launched and (hint := _other_data_hint(options, configuration)):
         raise Unavailable(f"the cluster {hint}")
     warn = partial(click.echo, err=True)
     if cluster.is_outdated:
         warn("An earlier release started the cluster, so the node keeps its configuration until `stop` and `start`.")
     settings = config_reload.settings_of_command(options.config_path, options.overrides)
-    click.echo(f"{node.name} serves as {node_control.restart(configuration, node, settings, warn)}.")
+    click.echo(f"{node.name} is serving as {node_control.restart(configuration, node, settings, warn)}.")
 
 
 @click.command("demo")
@@ -261,7 +270,7 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
         else:
             temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="vaultdb-demo-"))
             configuration, source = _load(replace(options, data_dir=temporary))
-            console.print(f"No cluster is running, so one is started on {temporary}.")
+            console.print(f"No cluster is running. Starting a temporary one in {temporary}.")
             start_detached(configuration, source, setting.parts())
             stack.callback(stop_cluster, record.find(configuration))
         is_good = scenario.run(

@@ -30,7 +30,7 @@ def find_member(document: Document, wanted: str) -> dict[str, Any]:
 @click.command()
 @cluster_options
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
-@click.option("--stale", is_flag=True, help="Show what the first node that answers knows, even without a leader.")
+@click.option("--stale", is_flag=True, help="Show one node's view of the membership, even without a leader.")
 def members(options: ClusterOptions, as_json: bool, stale: bool) -> None:
     """List the members of the cluster. This includes nodes that joined and are not in the configuration."""
     _, admin = options.connect()
@@ -87,12 +87,12 @@ def transfer(options: ClusterOptions, name: str | None) -> None:
     _, admin = options.connect()
     existing = admin.members()
     done = admin.transfer(None if name is None else find_member(existing, name)["id"])
-    click.echo(f"{find_member(existing, str(done['leader']))['name']} now leads, in term {done['term']}.")
+    click.echo(f"{find_member(existing, str(done['leader']))['name']} is now the leader, in term {done['term']}.")
 
 
 @click.group("cluster", cls=DescribedGroup)
 def cluster_tools() -> None:
-    """Show the formats that the nodes share, or upgrade them."""
+    """Show or upgrade the cluster's format versions."""
 
 
 @cluster_tools.command("version")
@@ -108,9 +108,7 @@ def show_version(options: ClusterOptions, as_json: bool) -> None:
     for obstacle in document["obstacles"]:
         click.echo(f"Cannot switch to newer formats yet: {obstacle}.")
     if document["newest"] != document["in_use"] and not document["obstacles"]:
-        click.echo(
-            "All members support newer formats. `cluster upgrade` switches to them; you cannot go back after that."
-        )
+        click.echo("All members support newer formats. `cluster upgrade` switches to them; this cannot be undone.")
 
 
 @cluster_tools.command("upgrade")
@@ -118,9 +116,9 @@ def show_version(options: ClusterOptions, as_json: bool) -> None:
 def upgrade(
     options: ClusterOptions,
 ) -> None:
-    """Switch to the newest formats, once all nodes run the new release. After that, you cannot go back."""
+    """Switch to the newest formats, once all nodes run the new release. This cannot be undone."""
     in_use = options.connect()[1].upgrade()["in_use"]
-    click.echo(f"In use: {', '.join(f'{name} {version}' for name, version in in_use.items())}.")
+    click.echo(f"Formats in use: {', '.join(f'{name} {version}' for name, version in in_use.items())}.")
 
 
 COMMANDS = (members, add, promote, remove, transfer, cluster_tools)

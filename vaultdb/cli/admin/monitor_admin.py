@@ -48,11 +48,14 @@ class MonitorAdmin(ClusterAdmin):
             answer = self._request(host, port, method, _PATH, body)
         except NotReached as error:
             raise Unavailable(
-                f"the monitor does not take this order: {error}. It must run, and this machine must reach it at"
-                " monitor.host and monitor.port of the configuration"
+                f"cannot reach the monitor: {error}. Check that it is running, and that monitor.host and monitor.port"
+                " are correct"
             ) from error
         if answer.get("cluster") != self._config.cluster.name:
-            raise Unavailable(f"the monitor at {self._config.monitor.address} watches another cluster")
+            raise Unavailable(
+                f"the monitor at {self._config.monitor.address} belongs to a different cluster; check monitor.host and"
+                " monitor.port"
+            )
         return answer
 
 

@@ -21,13 +21,15 @@ _NEXT = "; default: one above the highest in use."
 
 @click.command()
 @cluster_options
-@click.option("--id", "node_id", type=int, metavar="ID", help="Run this node of the configuration.")
+@click.option("--id", "node_id", type=int, metavar="ID", help="Run the configured node with this id.")
 @click.option(
     "--join", "seed", metavar="URL", help="Join the cluster of the node at URL (http://host:port) as a new node."
 )
 @click.option("--name", metavar="NAME", help="With --join: name of the new node.")
 @click.option(
-    "--host", metavar="HOST", help=f"With --join: address for the other members; default {joining.DEFAULT_HOST}."
+    "--host",
+    metavar="HOST",
+    help=f"With --join: address at which other members reach this node; default: {joining.DEFAULT_HOST}.",
 )
 @click.option("--listen", metavar="HOST", help="Address to listen on, if not the node's host; 0.0.0.0 for all.")
 @click.option("--http-port", type=int, metavar="PORT", help=f"With --join: port for clients{_NEXT}")
@@ -47,10 +49,11 @@ def node(
     chosen = {"host": host, "http_port": http_port, "peer_port": peer_port, "native_port": native_port}
     wanted = {field: value for field, value in chosen.items() if value is not None}
     if seed is None and node_id is None:
-        raise click.UsageError("Missing option '--id', for a node of the configuration, or '--join', for a new one.")
+        raise click.UsageError("Missing option '--id' (to run a configured node) or '--join' (to add a new one).")
     if (seed is None) != (name is None) or (seed is None and wanted) or (seed is not None and node_id is not None):
         raise click.UsageError(
-            "--join and --name require each other, and exclude --id. --host and ports require --join."
+            "--join and --name must be used together, and cannot be combined with --id. --host and the port options"
+            " require --join."
         )
     given, _ = options.load()
     configuration = memory.fit_to_memory(given, nodes=1)
@@ -69,7 +72,7 @@ def node(
         logs.configure(this_node.config.logging, node=this_node.name, process="supervisor")
         if configuration != memory.with_api_cache_share(given, nodes=1):
             logs.logger("supervisor").info(
-                "the caches are smaller than configured, to fit into the cgroup's memory",
+                "cache sizes reduced to fit the cgroup's memory limit",
                 cache_bytes=configuration.cache_bytes,
             )
         code = supervisor.run(this_node, parts.mains)
@@ -81,9 +84,7 @@ def node(
 
 @click.command("monitor")
 @cluster_options
-@click.option(
-    "--test-alert", is_flag=True, help="Send a test message to every receiver of alerts, say which have it, and exit."
-)
+@click.option("--test-alert", is_flag=True, help="Send a test alert to every receiver, report the results, and exit.")
 def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
     """Run the monitor in the foreground, for production use.
 
@@ -116,7 +117,7 @@ def _test_alerts(configuration: Config) -> int:
         outcomes.append(outcome)
     if not outcomes:
         click.echo(
-            "Error: the configuration has no receivers of alerts; docs/operating/alerts.md shows how to add one",
+            "Error: no alert receivers are configured; docs/operating/alerts.md shows how to add one",
             err=True,
         )
     return 0 if outcomes and not any(outcome.fault for outcome in outcomes) else 1

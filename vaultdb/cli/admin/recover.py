@@ -52,7 +52,7 @@ def recover_cluster(
     """Create a new cluster after permanently losing a majority of nodes.
 
     The new cluster has one node, with the data in DIR. Everything in DIR is kept, but writes that only the lost nodes
-    had are gone. No node can be running on the data. Old data in the same place is moved aside. If the command is
+    had are gone. No node may be running on the data. Old data in the same place is moved aside. If the command is
     interrupted, run it again.
     """
     listed, configuration = options.load()[0], options.local_cluster().config
@@ -76,8 +76,8 @@ def recover_cluster(
     endpoint_cache.clear()
     revision = "" if done.old_revision is None else f" (revision {done.old_revision})"
     click.echo(
-        f"{done.node} in {configuration.data_path} has everything up to index {done.index}{revision}; the next"
-        f" revision is {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
+        f"Recovered {done.node} in {configuration.data_path} up to index {done.index}{revision}; the next revision is"
+        f" {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
     )
     if done.moved:
         asides = ", ".join(str(configuration.data_path / aside) for aside in done.moved.values())

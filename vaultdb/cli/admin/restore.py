@@ -33,7 +33,8 @@ BUMP_REVISIONS = click.option(
     default=restore.REVISIONS_BUMP,
     callback=_unless_default,
     metavar="N",
-    help="Must exceed the number of lost writes; default: a billion, or more if the archive requires it.",
+    help="Advance the revision by N, which must exceed the number of lost writes; default: a billion, or more if the"
+    " archive requires it.",
 )
 KEEP_TOKENS = click.option("--keep-tokens", is_flag=True, help="Keep the tokens too. This undoes later revocations.")
 
@@ -42,7 +43,7 @@ KEEP_TOKENS = click.option("--keep-tokens", is_flag=True, help="Keep the tokens 
 @cluster_options
 @click.argument("source", metavar="DIR|ARCHIVE", type=ARCHIVE)
 @click.option(
-    "--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="The moment in the archive; default: the latest."
+    "--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Time or revision to restore; default: the latest."
 )
 @TIMELINE
 @BUMP_REVISIONS
@@ -56,7 +57,7 @@ def restore_backup(
     """Initialise a new cluster from a backup or an archive.
 
     The cluster must not be running; start it afterwards. An archive is a directory or a URL such as s3://bucket/path,
-    and `vaultdb archive list` shows which moments it has.
+    and `vaultdb archive list` shows the times and revisions that it covers.
     """
     configuration, _ = options.load()
     chosen = {node.id: node for node in (find_node(configuration, name) for name in names)}
@@ -86,8 +87,8 @@ def restore_backup(
             )
     names_text = ", ".join(node.name for node in nodes)
     click.echo(
-        f"The data is that of the cluster {manifest.cluster} (id {manifest.cluster_id or 'unknown'}) at"
-        f" {manifest.created or 'an unknown time'}, and has {found.keys:,} keys."
+        f"The backup is of the cluster {manifest.cluster} (id {manifest.cluster_id or 'unknown'}) as of"
+        f" {manifest.created or 'an unknown time'}, and contains {found.keys:,} keys."
     )
     click.echo(
         f"Restored {names_text} in {configuration.data_path} from {source} (revision {manifest.revision}). The next"
@@ -109,7 +110,9 @@ def _backup_from_archive(
     with replay.temporary_directory(nearest_existing(configuration.data_path)) as scratch:
         target = scratch / "backup"
         manifest = replay.write_backup(timeline, until, configuration.storage, target, on_damaged_base=_on_damaged_base)
-        click.echo(f"Replayed the timeline {timeline.name} up to revision {manifest.revision}, of {manifest.created}.")
+        click.echo(
+            f"Replayed the timeline {timeline.name} up to revision {manifest.revision}, as of {manifest.created}."
+        )
         yield target
 
 

@@ -15,7 +15,7 @@ from vaultdb.cli.options import ClusterOptions, cluster_options
 @cluster_options
 @click.argument("words", metavar="[NODE] [DURATION]", nargs=-1)
 @click.option("--all", "everything", is_flag=True, help="Silence all alerts, instead of those about NODE.")
-@click.option("--reason", default="", metavar="TEXT", help="Shown wherever the silence is.")
+@click.option("--reason", default="", metavar="TEXT", help="Reason to display with the silence.")
 @click.option("--end", "is_end", is_flag=True, help="End the silence now.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def silence(
@@ -23,12 +23,14 @@ def silence(
 ) -> None:
     """Silence alerts about NODE for DURATION (30m, 2h, 1d), or list the silences.
 
-    The monitor has to run. When the time is over, it sends alerts for what is still wrong.
+    The monitor must be running. When the silence expires, it sends alerts for any remaining problems.
     """
     node, rest = (None, words) if everything or not words else (words[0], words[1:])
     is_list = not words and not everything
     if len(rest) != (0 if is_end or is_list else 1) or (is_list and (is_end or reason)):
-        raise click.UsageError("Write NODE DURATION, --all DURATION, NODE --end or --all --end; nothing to see a list.")
+        raise click.UsageError(
+            "Specify NODE DURATION, --all DURATION, NODE --end or --all --end. To list the silences, give no arguments."
+        )
     wanted_ms = round(1000 * Duration(None).convert(rest[0], None, None)) if rest else 0
     monitor = monitor_admin.MonitorAdmin(options.local_cluster().config)
     if is_list:
@@ -43,9 +45,11 @@ def silence(
     for one in found["silences"]:
         click.echo(one["sentence"])
     if not found["silences"]:
-        click.echo("All alerts are sent.")
+        click.echo("No alerts are silenced.")
     if found["unsaved"] and found["silences"]:
-        click.echo(f"If the monitor restarts, it forgets this: {found['unsaved']}", err=True)
+        click.echo(
+            f"The silences could not be saved, and will be lost if the monitor restarts: {found['unsaved']}", err=True
+        )
 
 
 COMMANDS = (silence,)

@@ -29,21 +29,21 @@ _LEGENDS = {
     "estimate": "~ marks an estimate from a sample of the keys.",
     "at_least": ">= marks a lower bound: the node is still sampling its keys, so try again soon.",
 }
-_TOO_OLD = "the node runs an older release, which lacks this command"
+_TOO_OLD = "the node runs an older release, which does not support this command"
 _POLL_MS = 200
 
 
 @click.command(cls=DataCommand)
 @data_command
 @click.argument("prefix", default="")
-@click.option("--separator", default="/", metavar="TEXT", help="What separates the segments of keys; default: /.")
+@click.option("--separator", default="/", metavar="TEXT", help="Separator between key segments; default: /.")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, metavar="N", help="Show N entries; default: 20.")
-@click.option("--stale", is_flag=True, help="Show what one node has, even without a leader.")
+@click.option("--stale", is_flag=True, help="Use one node's local data, even without a leader.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def du(client: Client[bytes], prefix: str, separator: str, limit: int, stale: bool, as_json: bool) -> None:
     """Show space usage under PREFIX, grouped by the next key segment.
 
-    Without PREFIX, also show what fills the disk of a node, if the token has the right "metrics".
+    Without PREFIX, also show one node's disk usage, if the token has the right "metrics".
     """
     try:
         usage = client.usage(prefix, separator=separator, limit=limit, read="stale" if stale else None)
@@ -123,7 +123,7 @@ def _compact_node(node: ClusterAdmin) -> str:
         sleep_ms(_POLL_MS)
         compaction = node.compaction()
     if compaction["state"] != "done":
-        raise Unavailable(compaction["error"] or "the node has restarted meanwhile")
+        raise Unavailable(compaction["error"] or "the node restarted during the compaction; run the command again")
     after = _size_bytes(node)
     return "compacted" + ("" if before is None or after is None else f" from {size_text(before)} to {size_text(after)}")
 

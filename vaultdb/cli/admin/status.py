@@ -37,7 +37,7 @@ WAIT_S = 60
 def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None:
     """Show nodes and processes.
 
-    Exit status 0 only if a leader and a quorum serve, or, with --wait, if all members are healthy.
+    The exit status is 0 only if the cluster has a leader and a quorum or, with --wait, if all members are healthy.
     """
     cluster = options.local_cluster()
     observer = options.observer(cluster.config)
@@ -62,7 +62,7 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
     elif not processes.of_cluster(cluster) and not discovery.may_run_elsewhere(cluster.config):
         for name, reason in [(node.node.name, node.failure) for node in seen.nodes if node.failure]:
             click.echo(f"{name} failed: {reason}")
-        click.echo(f"Nothing is running on {cluster.config.data_path} on this machine.")
+        click.echo(f"Nothing is running on this machine with the data directory {cluster.config.data_path}.")
         click.echo(
             discovery.other_cluster_hint(cluster.config) or f"To start the cluster: {options.command_line('start')}"
         )
@@ -81,7 +81,11 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
         if cluster.config.exposure:
             click.echo(cluster.config.exposure)
         if seen.serves or not any(node.observation.rejects_token for node in seen.nodes):
-            click.echo(f"A leader ({leader}) and a quorum serve." if seen.serves else "The cluster does not serve.")
+            click.echo(
+                f"The cluster is available: it has a leader ({leader}) and a quorum."
+                if seen.serves
+                else "The cluster is unavailable."
+            )
     sys.exit(0 if seen.serves and (wait_s is None or not found.faults) else 1)
 
 
@@ -109,7 +113,7 @@ def check_health(options: ClusterOptions, everywhere: bool) -> None:
 @click.option("-f", "follow", is_flag=True, help="Keep printing new lines.")
 @click.option(
     "-n", "lines", type=click.IntRange(0, 1_000_000), default=20, metavar="LINES",
-    help="Lines to show of each node; default: 20.",
+    help="Number of lines per node; default: 20.",
 )  # fmt: skip
 def show_logs(
     options: ClusterOptions,
@@ -151,7 +155,7 @@ def show_logs(
 def set_log_level(options: ClusterOptions, level: str, name: str | None) -> None:
     """Change the log level of running nodes until they restart.
 
-    Without NODE, this concerns all members. A restarted node logs at the configured level.
+    Without NODE, this applies to all members. A restarted node logs at the configured level.
     """
     config, _ = options.connect()
     chosen = config.nodes if name is None else (find_node(config, name).me,)
@@ -159,7 +163,7 @@ def set_log_level(options: ClusterOptions, level: str, name: str | None) -> None
     for address in chosen:
         try:
             summary = admin_of(config, [(address.host, address.http_port)]).set_log_level(level)
-            click.echo(f"{address.name} logs at level {summary['level']}; {summary['configured']} is configured.")
+            click.echo(f"{address.name} now logs at level {summary['level']} (configured: {summary['configured']}).")
         except VaultError as error:
             failed = True
             click.echo(f"{address.name}: {error}", err=True)

@@ -59,7 +59,11 @@ class _Limit(click.ParamType[int | str]):
         if value == _NO_LIMIT:
             return _NO_LIMIT
         if not (value.isascii() and value.isdigit() and len(value) < 20 and int(value) <= limits.TOKEN_LIMIT_MAX):
-            self.fail(f"{value!r} is neither {_NO_LIMIT} nor a whole number up to {limits.TOKEN_LIMIT_MAX}", param, ctx)
+            self.fail(
+                f"{value!r} is not a valid limit; use a whole number up to {limits.TOKEN_LIMIT_MAX}, or {_NO_LIMIT}",
+                param,
+                ctx,
+            )
         return int(value)
 
 
@@ -75,7 +79,7 @@ def _limit_changes(given: dict[str, int | str | None]) -> dict[str, int | str | 
     """
     changes = {name: None if value == _NO_LIMIT else value for name, value in given.items() if value is not None}
     if not changes:
-        raise click.UsageError(f"Name at least one of {', '.join(_LIMITS)}.")
+        raise click.UsageError(f"Specify at least one of {', '.join(_LIMITS)}.")
     return changes
 
 
@@ -127,7 +131,7 @@ def create(
     # The caller's own expiry and limits may have capped those of the new token. Scripts capture standard output.
     if created["expires_ms"] and created["expires_ms"] - created["created_ms"] != wanted.get("ttl_ms"):
         expiry = datetime.fromtimestamp(created["expires_ms"] / 1000, UTC)
-        reason = "" if _JOIN in may else ", when the token that created it does"
+        reason = "" if _JOIN in may else ", together with the token that created it"
         click.echo(f"The token {name} expires at {expiry:%Y-%m-%d %H:%M:%S} UTC{reason}.", err=True)
     if created.get("limits"):
         _report_limits(f"The token {name}", created, err=True)
@@ -151,7 +155,7 @@ def list_tokens(options: ClusterOptions, as_json: bool) -> None:
 @click.argument("name", metavar="NAME")
 @_limit_options
 def limit_token(options: ClusterOptions, name: str, **given: int | str | None) -> None:
-    """Set a token's rate and connection limits. The limits that you do not name stay as they are."""
+    """Set a token's rate and connection limits. Limits that you omit are unchanged."""
     changes = _limit_changes(given)
     _, admin = options.connect()
     _report_limits(f"The token {name}", admin.limit_token(name, changes))
@@ -188,7 +192,7 @@ def set_role(
     result = admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
     click.echo(f"Set the role {name}.")
     if result.get("limits"):
-        _report_limits(f"Each token of the role {name}", result, err=True)
+        _report_limits(f"Each token with the role {name}", result, err=True)
 
 
 @role.command("list")
@@ -212,7 +216,7 @@ def limit_role(options: ClusterOptions, name: str, **given: int | str | None) ->
     """Set default limits for each token that has this role."""
     changes = _limit_changes(given)
     _, admin = options.connect()
-    _report_limits(f"Each token of the role {name}", admin.limit_role(name, changes))
+    _report_limits(f"Each token with the role {name}", admin.limit_role(name, changes))
 
 
 @role.command("delete")

@@ -42,9 +42,9 @@ _Document = dict[str, Any]
 
 @click.command()
 @cluster_options
-@click.option("--json", "as_json", is_flag=True, help="Print one complete report, machine-readable.")
+@click.option("--json", "as_json", is_flag=True, help="Print one complete report as JSON.")
 @click.option(
-    "-n", "rows", type=click.IntRange(1, 1_000), default=5, metavar="ROWS", help="Rows of each table; default: 5."
+    "-n", "rows", type=click.IntRange(1, 1_000), default=5, metavar="ROWS", help="Number of rows per table; default: 5."
 )
 def top(options: ClusterOptions, as_json: bool, rows: int) -> None:
     """Show the busiest clients, keys and prefixes, and slow requests.
@@ -62,7 +62,7 @@ async def _show(clients: Mapping[str, StatusClient], rows: int, *, as_json: bool
     try:
         document = await _collect(clients)
         if not document["nodes"]:
-            raise Unavailable("no node reports its load: " + "; ".join(_missing(document)))
+            raise Unavailable("cannot get load statistics from any node: " + "; ".join(_missing(document)))
         if as_json:
             click.echo(json.dumps(document, indent=2))
         elif not output.is_terminal():

@@ -44,11 +44,20 @@ _HEADINGS = ("", "calls/s", *(f"p{percent}" for percent in _PERCENTILES), "longe
 @click.option(
     "--calls", type=click.IntRange(1, 1000), default=64, metavar="N", help="Number of concurrent calls; default: 64."
 )
-@click.option("--rate", type=click.FloatRange(0, min_open=True), metavar="N", help="Start N calls a second instead.")
+@click.option(
+    "--rate",
+    type=click.FloatRange(0, min_open=True),
+    metavar="N",
+    help="Start N calls per second, instead of using --calls.",
+)
 @click.option("--keys", type=click.IntRange(1), default=10_000, metavar="N", help="Number of keys; default: 10000.")
 @click.option("--size", type=click.IntRange(1), default=100, metavar="BYTES", help="Size of a value; default: 100.")
 @click.option(
-    "--reads", type=click.IntRange(0, 100), default=80, metavar="PERCENT", help="Share of reads in mixed; default: 80."
+    "--reads",
+    type=click.IntRange(0, 100),
+    default=80,
+    metavar="PERCENT",
+    help="Percentage of reads in the mixed workload; default: 80.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def bench(
@@ -66,7 +75,7 @@ def bench(
       get          linearizable reads
       get-session  reads that include everything this client has written or seen
       get-bounded  reads that are at most half a second old
-      get-stale    reads of whatever the node has
+      get-stale    reads of the node's local data, which may be outdated
       mixed        get and put
 
     \b
@@ -84,7 +93,7 @@ def bench(
     The command writes its own keys, and deletes them at the end.
     """
     if keys * size > _BYTES_MAX:
-        raise click.UsageError(f"{keys:,} keys of {size:,} bytes exceed 1 GiB")
+        raise click.UsageError(f"{keys:,} keys of {size:,} bytes exceed the limit of 1 GiB; reduce --keys or --size")
     distribution = distribution or ("zipfian" if ycsb else "uniform")
     plan = BenchSettings(seconds, calls, rate, keys, size, reads / 100, distribution)
     prefix = f"vaultdb-bench/{uuid.uuid4().hex}/"
@@ -107,7 +116,7 @@ def bench(
                 _warn_about_limits(workload, measured)
     finally:
         if run.has_written:
-            click.echo(f"Some keys may be left. To delete them: vaultdb del --prefix {prefix} --yes", err=True)
+            click.echo(f"Some benchmark keys may remain. To delete them: vaultdb del --prefix {prefix} --yes", err=True)
     if as_json:
         output.print_json({**plan._asdict(), "workloads": rows})
 
@@ -145,8 +154,9 @@ def _warn_about_limits(workload: str, measured: BenchResult) -> None:
         click.echo(f"{workload}: some calls failed: {codes}.", err=True)
     if measured.processor > _CPU_BOUND_SHARE:
         click.echo(
-            f"{workload}: this program used {measured.processor:.0%} of a processor, so the cluster may be faster than"
-            " shown. Run several of them to find out.", err=True,
+            f"{workload}: the benchmark itself used {measured.processor:.0%} of a processor,"
+ " so the cluster may be faster than shown."
+ " Run several benchmarks in parallel to find out.", err=True,
         )  # fmt: skip
 
 

@@ -31,8 +31,10 @@ if TYPE_CHECKING:
     shell_complete=completion.complete_keys,
     help="List the changes of all keys that start with TEXT.",
 )
-@click.option("--from", "first", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: start at this point.")
-@click.option("--to", "last", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: end at this point.")
+@click.option(
+    "--from", "first", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: start at this revision or time."
+)
+@click.option("--to", "last", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: end at this revision or time.")
 @click.option("--limit", type=click.IntRange(1), metavar="N", help="Show at most N changes.")
 @click.option("--csv", "as_csv", is_flag=True, help="With --prefix: write CSV.")
 @AS_JSON
@@ -47,7 +49,7 @@ def history(
     stays.
 
     Each line has the revision, the local time, the kind of change, with --prefix the key, and the value, separated by
-    tabs. The time is - if it was not recorded. The kind names the token that the write came with, if there was one, and
+    tabs. The time is - if it was not recorded. The kind includes the name of the token used for the write, if any, and
     the cause of an automatic deletion. If earlier values of KEY were purged, the last lines say when and by whom.
     """
     output.check_output_options(as_json=as_json, as_hex=as_hex)
@@ -57,7 +59,7 @@ def history(
         changes = client.changes(prefix, from_revision=first, to_revision=last, limit=limit)
         _show_changes(changes, as_csv=as_csv, as_json=as_json, as_hex=as_hex)
     elif prefix is not None or not words or words[:-1] not in ((), ("purge",)):
-        raise click.UsageError("Write one KEY, or purge KEY, or --prefix TEXT.")
+        raise click.UsageError("Specify KEY, purge KEY or --prefix TEXT.")
     elif as_csv or first is not None or last is not None:
         raise click.UsageError("--from, --to and --csv require --prefix.")
     elif len(words) == 1:
@@ -89,7 +91,11 @@ def _show_changes(changes: ChangeIterator[bytes], *, as_csv: bool, as_json: bool
     if not count:
         click.echo("No changes found.", err=True)
     if changes.missing_before is not None:
-        click.echo(f"Changes before revision {changes.missing_before} may be missing: not all are kept.", err=True)
+        click.echo(
+            f"Changes before revision {changes.missing_before} may be missing, because older history has been"
+            " discarded.",
+            err=True,
+        )
 
 
 class _StandardOutput:
@@ -141,8 +147,10 @@ def _local(time: datetime | None) -> str:
 @click.command(cls=DataCommand)
 @data_command
 @PREFIX
-@click.option("--from", "begin", type=MOMENT, required=True, metavar="REVISION|TIME", help="Compare this state.")
-@click.option("--to", "until", type=MOMENT, metavar="REVISION|TIME", help="With this one; default: the current one.")
+@click.option(
+    "--from", "begin", type=MOMENT, required=True, metavar="REVISION|TIME", help="The earlier revision or time."
+)
+@click.option("--to", "until", type=MOMENT, metavar="REVISION|TIME", help="The later revision or time; default: now.")
 @AS_JSON
 @AS_HEX
 def diff(
@@ -170,8 +178,10 @@ def diff(
 @click.command(cls=DataCommand)
 @data_command
 @click.argument("prefix")
-@click.option("--to", "moment", type=MOMENT, required=True, metavar="REVISION|TIME", help="The state to return to.")
-@click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read that state from an archive.")
+@click.option(
+    "--to", "moment", type=MOMENT, required=True, metavar="REVISION|TIME", help="Revision or time to revert to."
+)
+@click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read the earlier values from an archive.")
 @TIMELINE
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def revert(
@@ -186,7 +196,7 @@ def revert(
     changed then stops the revert at its step.
     """
     if not prefix:
-        raise click.UsageError("an empty prefix matches every key; name a prefix")
+        raise click.UsageError("PREFIX must not be empty, because that would revert every key.")
     if archive is not None:
         from vaultdb.cli.transfer import archived
 
@@ -197,7 +207,7 @@ def revert(
     else:
         preview = client.preview_revert(prefix, to=moment)
     if not preview.differences:
-        click.echo("Nothing to do: the keys are as they were then.", err=True)
+        click.echo("Nothing to do: the keys already have those values.", err=True)
         return
     for one in preview.differences:
         _print_difference(one.key, one.after, one.before)
@@ -205,7 +215,8 @@ def revert(
         click.echo(f"Warning: {key!r} had a ttl or a lease. Once restored, it will never expire.", err=True)
     if len(steps := preview.steps()) > 1:
         click.echo(
-            f"Warning: this revert is not atomic. It takes {len(steps)} writes, and clients see the states in between.",
+            f"Warning: this revert is not atomic. It takes {len(steps)} writes, and clients can see the intermediate"
+            " states.",
             err=True,
         )
     if not yes:
@@ -229,7 +240,7 @@ def _revert_in_steps(client: Client[bytes], steps: list[RevertPreview[bytes]]) -
                 done += len(step.differences)
                 advance(len(step.differences))
     except PreconditionFailed as error:
-        raise PreconditionFailed("a key of the next step has changed in the meantime", 0) from error
+        raise PreconditionFailed("a key was modified while the revert was in progress", 0) from error
     finally:
         if done < total:
             click.echo(f"Stopped after {done} of {total} keys. Run the command again for the rest.", err=True)

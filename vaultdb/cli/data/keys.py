@@ -31,7 +31,9 @@ PREFIX = click.argument("prefix", required=False, shell_complete=completion.comp
 AS_JSON = click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 AS_HEX = click.option("--hex", "as_hex", is_flag=True, help="Show values in hexadecimal.")
 IS_HEX = click.option("--hex", "is_hex", is_flag=True, help="The value is given in hexadecimal.")
-STALE = click.option("--stale", is_flag=True, help="Read whatever the node has, even without a leader.")
+STALE = click.option(
+    "--stale", is_flag=True, help="Read the node's local data, which may be outdated, even without a leader."
+)
 
 
 def _read_level(stale: bool) -> Read:
@@ -45,7 +47,7 @@ def _read_level(stale: bool) -> Read:
 @AS_HEX
 @click.option("--raw", is_flag=True, help="Print only the bytes, without a newline.")
 @STALE
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the value at that point.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the value at this revision or time.")
 def get(
     client: Client[bytes], key: str, as_json: bool, as_hex: bool, raw: bool, stale: bool, moment: Moment | None
 ) -> None:
@@ -89,7 +91,7 @@ def put(
 ) -> None:
     """Set KEY to VALUE, and show the revision. Without VALUE, the contents of standard input are used.
 
-    Exit status 3 if the key does not have the revision of --if-revision, 4 if the outcome is unknown.
+    Exit status 3 if the key does not have the revision given by --if-revision, or 4 if the outcome is unknown.
     """
     revision = client.put(key, read_value(value, is_hex=is_hex), ttl_s=ttl, if_revision=if_revision)
     _print_number(key, revision=revision, as_json=as_json)
@@ -117,8 +119,8 @@ def amount(text: str | int) -> int | Decimal:
 @data_command
 @KEY
 @click.argument("by", metavar="[N]", type=amount, default=1)
-@click.option("--min", "low", type=amount, metavar="N", help="Refuse a sum below this.")
-@click.option("--max", "high", type=amount, metavar="N", help="Refuse a sum above this.")
+@click.option("--min", "low", type=amount, metavar="N", help="Fail if the result would be below this value.")
+@click.option("--max", "high", type=amount, metavar="N", help="Fail if the result would be above this value.")
 @AS_JSON
 def incr(client: Client[bytes], key: str, by: Any, low: Any, high: Any, as_json: bool) -> None:
     """Increment KEY by N (default 1), and show the result. N is added exactly once, even if nodes fail.
@@ -152,7 +154,7 @@ def delete(
 ) -> None:
     """Delete the given keys or, after confirmation, a key range. Shows how many keys were deleted."""
     if (keys != ()) + (prefix is not None) + everything != 1:
-        raise click.UsageError("give either keys, --prefix or --all")
+        raise click.UsageError("Specify exactly one of KEY, --prefix and --all.")
     if keys:
         deleted = 0
         try:
@@ -206,7 +208,7 @@ def _confirm(client: Client[bytes], prefix: str | None, yes: bool) -> None:
 @AS_JSON
 @AS_HEX
 @STALE
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the keys at that point.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the keys at this revision or time.")
 def scan(
     client: Client[bytes], prefix: str | None, start: str, end: str, limit: int | None, reverse: bool, keys_only: bool,
     as_json: bool, as_hex: bool, stale: bool, moment: Moment | None,
@@ -224,7 +226,7 @@ def scan(
     if moment is None:
         entries = reader.scan(prefix, start=start, end=end, limit=wanted, reverse=reverse, keys_only=keys_only)
     elif reverse:
-        raise click.UsageError("--reverse does not go with --at")
+        raise click.UsageError("--reverse cannot be combined with --at.")
     else:
         entries = reader.at(moment).scan(prefix, start=start, end=end, limit=wanted, keys_only=keys_only)
     if is_table:
@@ -267,7 +269,7 @@ def watch(
     """
     output.check_output_options(as_json=as_json, as_hex=as_hex)
     if key is not None and prefix is not None:
-        raise click.UsageError("give either PREFIX or --key, not both")
+        raise click.UsageError("PREFIX cannot be combined with --key.")
     with client.watch(prefix, key=key, from_revision=from_revision) as changes:
         for event in itertools.islice(changes, limit):
             output.print_event(event, as_json=as_json, as_hex=as_hex)

@@ -27,18 +27,18 @@ def retention() -> None:
 @data_command
 @click.argument("prefix")
 @click.option("--all", "everything", is_flag=True, help="Keep all changes.")
-@click.option("--age", metavar="DURATION", help="Keep the changes of this time (30m, 2h, 1d).")
+@click.option("--age", metavar="DURATION", help="Keep changes for this long (30m, 2h, 1d).")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Keep the last N changes of each key.")
 def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | None, count: int | None) -> None:
     """Retain future changes to keys that start with PREFIX ('' for all keys).
 
-    With --age and --count, those are kept that are within both limits. The rule with the longest prefix applies.
+    With --age and --count, a change must be within both limits to be kept. The rule with the longest prefix applies.
     """
     if everything == (age is not None or count is not None):
-        raise click.UsageError("Write --all, or --age, --count or both.")
+        raise click.UsageError("Specify either --all, or at least one of --age and --count.")
     age_s = None if age is None else durations.Duration(None).convert(age, None, None)
     client.set_retention(prefix, age_s=age_s, count=count)
-    click.echo(f"The changes of {_describe_prefix(prefix)} are kept from now on: {_describe_rule(age_s, count)}.")
+    click.echo(f"Changes to {_describe_prefix(prefix)} are retained from now on: {_describe_rule(age_s, count)}.")
 
 
 @retention.command("list", cls=DataCommand)
@@ -54,7 +54,7 @@ def list_rules(client: Client[bytes], as_json: bool) -> None:
             else f"{printable(rule.prefix.encode())}\t{_describe_rule(rule.age_s, rule.count)}"
         )
     if not rules:
-        click.echo("There are no rules.", err=True)
+        click.echo("There are no retention rules.", err=True)
 
 
 @retention.command("remove", cls=DataCommand)

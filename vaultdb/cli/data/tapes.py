@@ -77,7 +77,7 @@ def trim(client: Client[bytes], prefix: str, through: int | None, force: bool, a
     entry, and fails if the tape has no consumers. Exit status 4 if it may have deleted only some of the entries.
     """
     if force and through is None:
-        raise click.UsageError("--force requires --through")
+        raise click.UsageError("--force requires --through.")
     deleted = client.trim(prefix, through=through, force=force)
     if as_json:
         output.print_json({"deleted": deleted})

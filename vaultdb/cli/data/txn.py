@@ -22,7 +22,7 @@ _HINT = "Type one line for each step, such as `if missing KEY` or `put KEY VALUE
 @click.command(context_settings={"max_content_width": 120})
 @data_command
 @click.argument("lines", metavar="[LINE]...", nargs=-1)
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable: the response of POST /txn.")
+@click.option("--json", "as_json", is_flag=True, help="Print the JSON response of POST /txn.")
 def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
     """Execute several operations atomically.
 

@@ -97,7 +97,7 @@ def _unchanged(prefix: str, start: str, end: str, count: int, since: int) -> Com
 def make_comparison(name: str, what: str, relation: str, operand: int | bytes | str) -> Comparison:
     """Validate the key and the relation, and return the comparison. Raises BadRequest or UsageError."""
     if relation not in RELATIONS:
-        raise click.UsageError(f"{relation!r} is not one of {' '.join(RELATIONS)}")
+        raise click.UsageError(f"unknown comparison operator {relation!r}; use one of {' '.join(RELATIONS)}")
     return Comparison(key_of(name), what, relation, operand)
 
 
@@ -108,7 +108,7 @@ def _bytes(text: str) -> bytes:
 def _action(words: list[str]) -> Operation:
     command = _ACTIONS.get(words[0])
     if command is None:
-        raise click.UsageError(f"{words[0]!r} is not one of {', '.join(_ACTIONS)}")
+        raise click.UsageError(f"unknown operation {words[0]!r}; use one of {', '.join(_ACTIONS)}")
     action: Operation = command.main(words[1:], words[0], standalone_mode=False)
     return action
 

@@ -53,7 +53,7 @@ def exported(
                     f"cannot ask the running node {running} which keys have been purged: {error}. Check your token, or"
                     " stop the nodes to rely on the purges in the archive"
                 ) from error
-            _warn(f"the cluster cannot be reached, so only the purges in the archive are respected: {error}")
+            _warn(f"the cluster cannot be reached, so only the purges recorded in the archive are applied: {error}")
         keys = resources.enter_context(archived_keys(archive, timeline, moment, prefix, store, _warn))
         yield keys.revision, rows()
 
@@ -88,7 +88,7 @@ def preview_revert(
         for then, now in list(_differing(keys, client.scan(prefix))):  # a scan expires if it is read slowly
             advance(1)
             if then is not None and keys.is_purged(then):
-                _warn(f"{now.key!r} was purged later, so it stays as it is")
+                _warn(f"{now.key!r} was purged later, so it is not reverted")
                 continue
             before = Entry(now.key, None, 0) if then is None else Entry(now.key, then.value, then.revision)
             differences.append(Difference(now.key, before, now, now.value is not None and store.is_bound(now.key)))

@@ -30,7 +30,9 @@ def target_format(file: str, requested: str | None) -> FileFormat:
     """
     kind = requested or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
     if kind is None:
-        raise click.UsageError(f"Cannot tell the format from the name {file}: use --format csv, jsonl or directory.")
+        raise click.UsageError(
+            f"Cannot determine the format from the file name {file}; use --format csv, jsonl or directory."
+        )
     return cast(FileFormat, kind)
 
 
@@ -41,7 +43,7 @@ def run(
 ) -> None:  # fmt: skip
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
     if is_stream and kind == "directory":
-        raise click.UsageError("A directory cannot be written to a stream.")
+        raise click.UsageError("--format directory requires a directory path, and cannot write to a stream.")
     report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
     with common.json_report_on_error(report, as_json=as_json, err=is_stream), common.errors_prefixed_with(file):
         encoding.check_name(coding)

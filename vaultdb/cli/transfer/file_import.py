@@ -81,11 +81,13 @@ def _write(
     journal_dir = journal.default_directory()
     before = None if restart else ImportJournal.find(journal_dir, cluster_id, checked.fingerprint)
     if before is not None and not before.is_done and (before.is_expired or not resume):
-        interrupted = f"an import of these rows was interrupted after {before.written:,} of {checked.records:,}"
+        interrupted = (
+            f"an earlier import of this data was interrupted after {before.written:,} of {checked.records:,} rows"
+        )
         if before.is_expired:
             raise UnreadableFile(
-                f"{interrupted}, too long ago for --resume: it could write rows a second time and overwrite newer"
-                " values. --restart writes all rows again"
+                f"{interrupted}, and is too old to resume without the risk of overwriting newer values; use --restart"
+                " to write all rows again"
             )
         raise UnreadableFile(f"{interrupted}: continue with --resume, or start from the beginning with --restart")
     if resume and before is None:

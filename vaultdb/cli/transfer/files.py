@@ -73,7 +73,7 @@ _separator = click.option(
 @click.option("--skip-bad", is_flag=True, help="Leave out invalid rows, and write the others.")
 @click.option("--check", "only_check", is_flag=True, help="Check the file without writing anything.")
 @click.option("--resume", is_flag=True, help="Continue an interrupted import of the same rows.")
-@click.option("--restart", is_flag=True, help="Start such an import from the beginning.")
+@click.option("--restart", is_flag=True, help="Start an interrupted import again from the beginning.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def import_file(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
@@ -124,19 +124,20 @@ def import_file(
     "keys",
     metavar="NAME",
     multiple=True,
-    help="CSV: name of the key's column. Repeat it to divide keys.",
+    help="CSV: name of the key column. Repeat it to split keys into several columns.",
 )
 @_separator
 @click.option(
     "--columns", callback=_names, metavar="A,B,C", help="CSV: write these fields of JSON values to separate columns."
 )
 @click.option(
-    "--one-way", "is_one_way", is_flag=True, help="With --columns: include values that an import would change."
+    "--one-way",
+    "is_one_way",
+    is_flag=True,
+    help="With --columns: include values that cannot be imported back unchanged.",
 )
-@click.option(
-    "--base64", "is_base64", is_flag=True, help="CSV: write all values in base64, for bytes that are not text."
-)
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys at that point.")
+@click.option("--base64", "is_base64", is_flag=True, help="CSV: write all values in base64, for binary data.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys at this revision or time.")
 @click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read the keys from an archive, not the cluster.")
 @TIMELINE
 @click.option("--force", is_flag=True, help="Replace an existing FILE.")

@@ -93,7 +93,9 @@ def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAdd
         return addresses[names.index(name) :], int(cursor)
     if cursor.isdecimal() and not name and (len(names) == 1 or cursor == "0"):
         return addresses, int(cursor)
-    raise click.UsageError(f"--cursor {begin} is not what an interrupted import from these nodes has printed.")
+    raise click.UsageError(
+        f"--cursor {begin} is not valid for this Redis server; use the value that the interrupted import printed."
+    )
 
 
 def _count(addresses: list[RedisAddress], trust: Trust | None) -> int | None:

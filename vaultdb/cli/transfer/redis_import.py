@@ -16,8 +16,8 @@ from vaultdb.cli.options import ClusterOptions, cluster_options
 @click.argument("url", metavar="URL")
 @click.option("--match", "pattern", metavar="PATTERN", default="*", help="Copy only these keys, such as 'orders:*'.")
 @click.option("--prefix", default="", metavar="TEXT", help="Prepend TEXT to every key, to keep databases apart.")
-@click.option("--overwrite", is_flag=True, help="Replace keys that have another value in the cluster.")
-@click.option("--persist-fields", is_flag=True, help="Copy hash fields that expire as permanent fields.")
+@click.option("--overwrite", is_flag=True, help="Replace keys that have a different value in the cluster.")
+@click.option("--persist-fields", is_flag=True, help="Copy expiring hash fields without their expiry time.")
 @click.option("--cursor", type=str, default=0, metavar="N", help="Continue an interrupted import.")
 def import_redis(
     options: ClusterOptions, nodes: str | None, cacert: str | None,

@@ -96,7 +96,7 @@ class LaunchedNode:
             self.pid = fork(in_child, exit_message, self.node.config.logging, bound)
         except OSError as error:
             exit_message.close()
-            raise IoFailed(f"{self.node.name} cannot be forked: {error.strerror}") from error
+            raise IoFailed(f"cannot start a process for {self.node.name}: {error.strerror}") from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         self.stopping, self.exit_code, self._kill_at_ns = False, None, None
@@ -227,7 +227,7 @@ class LaunchedService:
         decision = self._policy.ended(exit_code, started_ns, now_ns)
         if isinstance(decision, GiveUp):
             reason = f"{decision.reason}: {message}" if message else decision.reason
-            self._notify(f"{reason}; it stays down. See {self._log_path}")
+            self._notify(f"{reason}; it will not be restarted. See {self._log_path}")
             return
         self.restart_at_ns = now_ns + decision.delay_ms * NS_PER_MS
         self._notify(f"{self._name} {describe(exit_code)}; restarting it")

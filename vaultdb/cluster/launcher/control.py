@@ -109,7 +109,7 @@ def send_command(
         except FileNotFoundError as error:
             raise Unavailable("no launcher is running here; start the cluster first") from error
         except ConnectionRefusedError as error:
-            raise Unavailable("the launcher is gone; start the cluster first") from error
+            raise Unavailable("the launcher is no longer running; start the cluster first") from error
         except (OSError, ValueError) as error:
             raise Unavailable(f"the launcher did not answer: {error}") from error
     if not answer.get("ok"):
@@ -123,5 +123,5 @@ def _read_line(connection: socket.socket) -> bytes:
         part = connection.recv(_LINE_BYTES_MAX)
         line += part
         if not part or len(line) > _LINE_BYTES_MAX:
-            raise ValueError("no line came")
+            raise ValueError("the control message is incomplete or too long")
     return line

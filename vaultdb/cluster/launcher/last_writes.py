@@ -51,7 +51,7 @@ def warning(config: Config) -> str | None:
         reason = _path(config).read_text()
     except OSError:
         return None
-    return f"The archive may lack the last writes: {reason}. To add them, run `vaultdb archive --stopped`."
+    return f"The archive may be missing the last writes: {reason}. To add them, run `vaultdb archive --stopped`."
 
 
 def clear_warning(config: Config) -> None:

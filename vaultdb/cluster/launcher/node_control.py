@@ -37,7 +37,7 @@ def kill(node: NodeConfig, process: str | None = None) -> list[ProcessIdentity]:
         raise Unavailable(f"{what} is not running")
     left = processes.wait_until_gone(killed, KILL_DEADLINE_MS)
     if left:
-        raise Unavailable(f"pid {', '.join(str(one.pid) for one in left)} of {what} did not die")
+        raise Unavailable(f"{what} is still running after SIGKILL (pid {', '.join(str(one.pid) for one in left)})")
     return killed
 
 
@@ -70,7 +70,7 @@ def restart(
             raise Unavailable(f"{node.name} failed: {observed.failure}; see `logs {node.name}`")
         if clock.ms_until(deadline_ns) <= 0:
             raise Unavailable(
-                f"{node.name} still does not serve after {START_DEADLINE_MS // 1000} s"
+                f"{node.name} still does not serve requests after {START_DEADLINE_MS // 1000} s"
                 f" ({observed.not_ready_reason or observed.activity}); it keeps trying, see `logs {node.name}`"
             )
         clock.sleep_ms(_POLL_MS)

@@ -144,7 +144,7 @@ class ClusterRunner:
                 ended = "; ".join(member.describe_exit() for member in self._members if member in [*failed, *damaged])
                 raise Unavailable(f"the cluster did not start: {ended}")
             for member in failed:
-                self._notify(f"{member.describe_exit()}; it stays down until `rebuild {member.node.name}`")
+                self._notify(f"{member.describe_exit()}; it stays down until you run `rebuild {member.node.name}`")
             observed = self._probe_nodes()
             if not observed.lacks_quorum:
                 quorum_deadline_ns = clock.deadline_after_ms(QUORUM_DEADLINE_MS)
@@ -172,7 +172,7 @@ class ClusterRunner:
         while not self._signals.stop_requests:
             self._poll_children(monotonic_ns())
             if all(member.has_ended for member in self._members):
-                self._notify("no node is running any more")
+                self._notify("all nodes have stopped")
                 return 1 if any(member.failed for member in self._members) else 0
             if self._signals.wait(self._ms_to_next_poll(), [self._control.fileno()]):
                 request = self._control.accept()
@@ -199,9 +199,9 @@ class ClusterRunner:
             elif member.restart_request is not None:
                 self._restart(member)
             elif member.node.config.cluster.self_healing and member.schedule_restart(now_ns):
-                self._notify(f"{member.describe_exit()}; it is started again")
+                self._notify(f"{member.describe_exit()}; restarting it")
             else:
-                self._notify(f"{member.describe_exit()}; it stays down until `restart {member.node.name}`")
+                self._notify(f"{member.describe_exit()}; it stays down until you run `restart {member.node.name}`")
 
     def _handle_request(self, request: ControlRequest) -> None:
         if request.command == "stop":
@@ -213,7 +213,10 @@ class ClusterRunner:
             member.is_left_down, member.restart_at_ns = True, None
             request.reply(True, f"{member.node.name} will stay down when it is killed")
         elif request.command != "restart" or member is None:
-            request.reply(False, f"the launcher does not know the command {request.command!r} for {request.node!r}")
+            request.reply(
+                False,
+                f"the launcher received an unknown command or node: command {request.command!r}, node {request.node!r}",
+            )
         elif member.restart_request is not None:
             request.reply(False, f"{request.node} is already being restarted")
         else:
@@ -256,7 +259,7 @@ class ClusterRunner:
         except VaultError as error:
             ok, text = False, f"{member.node.name} cannot be started: {error}"
         else:
-            ok, text = True, f"{member.node.name} was started again"
+            ok, text = True, f"{member.node.name} was restarted"
         self._notify(text)
         return ok, text
 

@@ -113,9 +113,11 @@ def _read(certificate: Path, key: Path) -> tuple[x509.Certificate, ec.EllipticCu
     except OSError as error:
         raise ConfigInvalid(str(error.filename), [f"cannot be read: {error.strerror}"]) from error
     except (ValueError, TypeError) as error:
-        raise ConfigInvalid(f"{certificate}, {key}", ["are not a certificate and its key in PEM"]) from error
+        raise ConfigInvalid(
+            f"{certificate}, {key}", ["must be a certificate and its private key in PEM format"]
+        ) from error
     if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != authority.public_key():
-        raise ConfigInvalid(str(key), [f"is not the key of {certificate}"])
+        raise ConfigInvalid(str(key), [f"does not match the certificate {certificate}"])
     return authority, signer
 
 

@@ -33,16 +33,16 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
     """
     security = config.security
     if not security.has_tls or not security.ca_file or not security.peers_file:
-        advice = "`vaultdb config init --secure` writes a complete one"
+        advice = "`vaultdb config init --secure` creates a complete configuration"
         raise ConfigInvalid(
-            "security", [f"the configuration does not name all the files that encryption needs; {advice}"]
+            "security", [f"cert_file, key_file, ca_file and peers_file must all be set to create keys; {advice}"]
         )
     nodes = {node.name: node.host for node in config.nodes}
     if host is not None:
         nodes |= dict.fromkeys(names, host)
     hosts = nodes | {MONITOR: config.monitor.host, CALLER: "localhost"}
     if unknown := [name for name in names if name not in hosts]:
-        faults = [f"the configuration has no node {name!r}; name its host with --host" for name in unknown]
+        faults = [f"the configuration has no node {name!r}; specify its host with --host" for name in unknown]
         raise ConfigInvalid("security", faults)
     ca_file = Path(security.ca_file)
     authority = (
@@ -71,7 +71,7 @@ def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[st
     member_lines = [f"{row['name']} {known}" for row in members for known in row.get("public_keys", ())]
     if len(lines) == 1 and not member_lines:
         advice = "copy the file from another node, or run `vaultdb cluster upgrade` there, which shares the keys"
-        raise ConfigInvalid(str(path), [f"does not have the keys of the other nodes; {advice}"])
+        raise ConfigInvalid(str(path), [f"does not contain the public keys of the other nodes; {advice}"])
     wanted = [*member_lines, f"{name} {key}"]
     if missing := [line for line in dict.fromkeys(wanted) if line not in lines]:
         write_public(path, "\n".join([*lines, *missing, ""]).encode())
@@ -86,7 +86,7 @@ def public_key_of(config: Config, name: str) -> str:
     except OSError as error:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except ValueError as error:
-        raise ConfigInvalid(str(path), ["must hold a key: 32 bytes in base64"]) from error
+        raise ConfigInvalid(str(path), ["must contain a 32-byte key in base64"]) from error
     return _base64_line(secret.public_key().public_bytes_raw()).decode().strip()
 
 
@@ -101,13 +101,13 @@ def find_public_key(config: Config, name: str) -> str:
     path = Path(config.security.peers_file)
     if listed := read_keys(path).get(name):
         return encode_key(listed[-1])
-    raise ConfigInvalid(str(path), [f"has no key of {name}; run this command on the host of {name}"])
+    raise ConfigInvalid(str(path), [f"contains no key for {name}; run this command on the host of {name}"])
 
 
 def add_authority(config: Config) -> Path:
     """Create another CA, which signs all certificates from now on, and return the CA file. Earlier CAs stay trusted."""
     if not config.security.ca_file:
-        raise ConfigInvalid("security", ["the configuration has no ca_file"])
+        raise ConfigInvalid("security", ["ca_file is not set"])
     path = Path(config.security.ca_file)
     CertificateAuthority.create(path, config.cluster.name)
     return path
@@ -127,7 +127,7 @@ def _generate_peer_keys(config: Config, names: Sequence[str]) -> None:
     write_public(path, "\n".join([*lines, ""]).encode())
 
 
-_HEADER = "# The public keys of all nodes, by which they know each other. The same file on every node."
+_HEADER = "# The public keys that the nodes use to authenticate each other. This file is the same on every node."
 
 
 def _base64_line(key: bytes) -> bytes:

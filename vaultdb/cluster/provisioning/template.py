@@ -83,4 +83,6 @@ def write(path: Path, text: str, *, overwrite: bool) -> None:
         with open(path, "w" if overwrite else "x", encoding="utf-8") as file:
             file.write(text)
     except FileExistsError as error:
-        raise ConfigInvalid(str(path), ["already exists; name another file, or use --force to overwrite it"]) from error
+        raise ConfigInvalid(
+            str(path), ["already exists; choose another file, or use --force to overwrite it"]
+        ) from error

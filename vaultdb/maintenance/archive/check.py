@@ -76,7 +76,7 @@ def _run(config: Config, timeline: Timeline, target: int | str, scratch: Path, c
             with contextlib.suppress(subprocess.TimeoutExpired):
                 output, _ = process.communicate(timeout=_POLL_S)
     if process.returncode:
-        raise IoFailed(f"the process that restores the archive ended with status {process.returncode}")
+        raise IoFailed(f"the test restore of the archive exited with status {process.returncode}")
     result = json.loads(output.splitlines()[-1])
     if "code" in result:
         raise _ERRORS.get(result["code"], IoFailed)(result["message"]).naming(**result["about"])

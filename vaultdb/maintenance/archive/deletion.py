@@ -27,9 +27,12 @@ def deletable_timeline(store: Store, name: str) -> Timeline:
     ends_ms = {one: replay.end_of(one).time_ms for one in found.values() if one.bases()}
     end_ms = ends_ms.get(timeline) or max((segment.end.time_ms for segment in timeline.segments()), default=0)
     if max(end_ms, fmt.timeline_start_ms(name)) > clock.wall_ms() - _QUIET_MINUTES * 60_000:
-        raise BadRequest(f"the timeline {name} covers a part of the last {_QUIET_MINUTES} minutes, and may be in use")
+        raise BadRequest(
+            f"cannot delete the timeline {name}: it was active within the last {_QUIET_MINUTES} minutes, and may be in"
+            " use"
+        )
     if timeline is max(reversed(ends_ms), key=ends_ms.__getitem__, default=None):
-        raise BadRequest(f"the timeline {name} ends last in this archive, so it is never deleted")
+        raise BadRequest(f"cannot delete the timeline {name}: it is the most recent one in the archive")
     return timeline
 
 

@@ -119,7 +119,10 @@ def decode(name: str, content: bytes) -> bytes:
     """Return the body of an object. Raises CorruptData, or WrongRelease if it is in a newer format."""
     header = _HEADER.match(content)
     if header is not None and int(header[1]) > VERSION:
-        raise WrongRelease(f"{name} has archive format {int(header[1])}; this program knows {VERSION}")
+        raise WrongRelease(
+            f"{name} has archive format {int(header[1])}, but this release supports format {VERSION}; use the release"
+            " that wrote it"
+        )
     if header is None or int(header[1]) != VERSION or header[2] != _checksum(name, body := content[header.end() :]):
         raise CorruptData(f"{name} is damaged: it does not match its checksum")
     return body

@@ -53,8 +53,8 @@ def choose_bump(
             if location == source:
                 raise
             warn(
-                f"cannot find out which revisions the archive has used: {error}. If this data has been restored before,"
-                " use a higher --bump-revisions than you did then."
+                f"cannot determine which revisions the archive has used: {error}. If this data has been restored"
+                " before, use a higher --bump-revisions than you did then."
             )
     later = highest - revision
     # At least half of the default remains for the last writes of a lost cluster, which may not have been archived.

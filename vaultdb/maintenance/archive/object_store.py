@@ -43,7 +43,9 @@ class ObjectStore:
         try:
             from obstore import exceptions, store
         except ImportError as error:
-            raise ConfigInvalid(url, ["object stores need obstore: pip install 'vaultdb[archive]'"]) from error
+            raise ConfigInvalid(
+                url, ["object storage requires the obstore package: pip install 'vaultdb[archive]'"]
+            ) from error
         self._exceptions = exceptions
         self._patience_ms = patience_ms
         self._has_answered = False
@@ -73,7 +75,7 @@ class ObjectStore:
             try:
                 return bytes(self._store.get(name).bytes())
             except (FileNotFoundError, self._exceptions.NotFoundError) as error:
-                raise NotFound(f"{self.location} has no {name}") from error
+                raise NotFound(f"{name} does not exist in {self.location}") from error
 
         return self._request(f"read {name}", get)
 

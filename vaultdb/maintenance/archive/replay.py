@@ -161,9 +161,9 @@ def replayed(
                 continue
             yield replay, manifest
             return
-    advice = "Nothing before it can be restored"
+    advice = "Nothing before the damage can be restored"
     if reached is not None:
-        advice = f"The last moment before it that can be restored is {moment_text(reached.revision, reached.time_ms)}"
+        advice = f"The latest restorable point before the damage is {moment_text(reached.revision, reached.time_ms)}"
     raise CorruptData(f"{timeline.store.location}: {'; '.join(map(str, faults))}. {advice}")
 
 
@@ -213,13 +213,16 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
     with closing(timeline.entries(base.index)) as batches, display("log", end.index - base.index, "entries") as advance:
         is_done = replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance)
     if until.time_ms is not None and not replay.time_ms:
-        raise NotFound("the cluster recorded no times before `vaultdb cluster upgrade`; give a revision")
+        raise NotFound(
+            "cannot restore by time, because times are recorded only after `vaultdb cluster upgrade`; specify a"
+            " revision instead"
+        )
     if until.time_ms is not None:
         with closing(_readable_entries(timeline, replay.position.applied_index, display)) as following:
             if replay.is_ambiguous(until.time_ms, following):
                 raise NotFound(
-                    f"the state at {time_text(until.time_ms)} is not certain, because the leader's clock jumped around"
-                    f" that time; specify a revision instead. The recorded times lead to revision"
+                    f"the state at {time_text(until.time_ms)} is ambiguous, because the leader's clock jumped around"
+                    " that time; specify a revision instead. The recorded times suggest revision"
                     f" {replay.position.revision}"
                 )
     if is_done:
@@ -232,10 +235,10 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
     if until != NO_LIMIT and _is_at_or_after(reached, until):
         return
     if (known := max(timeline.bases()[-1:] + timeline.checks()[-1:])).index > index:
-        raise CorruptData(f"{timeline.path('log')} lacks the entries {index + 1} to {known.index}")
+        raise CorruptData(f"{timeline.path('log')} is missing the entries {index + 1} to {known.index}")
     if until != NO_LIMIT:
         last = moment_text(revision, reached.time_ms)
-        raise NotFound(f"the archive does not have that moment: the timeline {timeline.name} ends at {last}")
+        raise NotFound(f"the archive does not cover that time or revision: the timeline {timeline.name} ends at {last}")
 
 
 def _readable_entries(timeline: Timeline, index: int, display: Display) -> Generator[tuple[int, bytes], None, None]:

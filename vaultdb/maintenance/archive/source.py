@@ -145,7 +145,9 @@ class ClusterSource:
                     self._token = tokens.find(self._token_file)  # it may have been replaced
                     raise
                 except NotFound:
-                    failures[address] = Unavailable(f"{hosts.with_port(*address)} runs a release without archiving")
+                    failures[address] = Unavailable(
+                        f"{hosts.with_port(*address)} runs a release that does not support archiving; upgrade that node"
+                    )
                 except VaultError as error:
                     failures[address] = error
                 else:
@@ -153,7 +155,7 @@ class ClusterSource:
                     return response
         if compacted := [error for error in failures.values() if isinstance(error, Compacted)]:
             raise compacted[0]
-        raise Unavailable("no node answers: " + "; ".join(dict.fromkeys(map(str, failures.values()))))
+        raise Unavailable("no node is responding: " + "; ".join(dict.fromkeys(map(str, failures.values()))))
 
     def _prefer(self, address: Address) -> None:
         is_diverted = self._wanted is not None and address != self._wanted_address()

@@ -102,7 +102,7 @@ def _last_committed(config: Config) -> tuple[int, StoppedNode, list[str]]:
             with inspection.open_read_only(stopped.node.data_dir / "db") as engine:
                 found.append((max(committed, engine.position().applied_index), stopped))
         except VaultError as error:
-            faults.append(f"{stopped.node.name} is skipped: {error}.")
+            faults.append(f"Skipped {stopped.node.name}: {error}.")
     if not found:
         raise Unavailable("; ".join([f"no node has readable data in {config.data_path}", *faults]))
     return *max(found, key=lambda one: one[0]), faults

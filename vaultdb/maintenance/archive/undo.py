@@ -104,10 +104,13 @@ def archived_keys(
                 is_complete |= one.bases()[0].revision <= wanted <= purges[-1].revision
             except CorruptData as error:
                 if cluster is None:
-                    raise CorruptData(f"later purges are unknown while the cluster is down: {error}") from error
+                    raise CorruptData(
+                        "cannot determine which keys were purged later, because the cluster is down and the archive"
+                        f" is damaged: {error}"
+                    ) from error
                 warn(f"the archive's latest state cannot be read: {error}")
         if cluster is not None and not is_complete:
-            warn("the archive is behind the cluster, so the cluster is asked about purges key by key, which is slow")
+            warn("the archive is behind the cluster, so each key is checked for purges separately, which is slow")
         yield ArchivedKeys(state.engine, prefix, purges, None if is_complete else cluster)
 
 

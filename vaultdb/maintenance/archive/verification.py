@@ -48,7 +48,7 @@ def _base_faults(timeline: Timeline) -> list[str]:
             files |= {file.sha256: file for file in timeline.manifest(base).files}
         except CorruptData as error:
             faults.append(str(error))
-    with progress.display("checksums of bases", sum(file.bytes for file in files.values())) as advance:
+    with progress.display("base backup checksums", sum(file.bytes for file in files.values())) as advance:
         for file in files.values():
             try:
                 for part in timeline.read_file(file):
@@ -60,7 +60,7 @@ def _base_faults(timeline: Timeline) -> list[str]:
 
 def _log_faults(timeline: Timeline) -> list[str]:
     faults = []
-    with progress.display("checksums of the log", None, "entries") as advance:
+    with progress.display("log checksums", None, "entries") as advance:
         for _, reading in timeline.read_segments():
             try:
                 advance(len(reading.result()))

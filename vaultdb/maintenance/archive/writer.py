@@ -72,7 +72,7 @@ class TimelineWriter(Timeline):
         for segment in self.segments(reached):
             if segment.first_index <= reached + 1:
                 reached = max(reached, segment.end.index)
-        return None if reached >= index else f"{self.path(fmt.LOG)} lacks the entry {reached + 1}"
+        return None if reached >= index else f"{self.path(fmt.LOG)} is missing the entry {reached + 1}"
 
     def add_segment(self, payloads: Sequence[bytes], end: Position) -> None:
         """Upload consecutive log entries as one object. `end` has the index of the last entry, and a revision and time
