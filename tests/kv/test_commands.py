@@ -61,7 +61,7 @@ def test_commands_at_the_limits_are_valid(make: Callable[[], commands.Command]) 
         (lambda: commands.txn([], [commands.op_get(b"k")] * (limits.COMMAND_OPERATIONS_MAX + 1)), TooLarge, "10000"),
         (lambda: commands.txn([], [commands.op_put(b"k", bytes(limits.VALUE_BYTES_MAX))] * 4), TooLarge, "4194304"),
         (lambda: commands.compare_revision(b"k", -1), BadRequest, "revision is -1"),
-        (lambda: commands.compare_value(b"k", b"v", 6), BadRequest, "relation is 6"),
+        (lambda: commands.compare_value(b"k", b"v", 6), BadRequest, "operator is 6"),
         (lambda: commands.compare_exists(b"k", 1), BadRequest, "exists is 1"),  # type: ignore[arg-type]
         (lambda: commands.increment(b"k", 2**63), BadRequest, "delta"),
         (lambda: commands.increment(b"k", True), BadRequest, "delta"),
@@ -71,7 +71,7 @@ def test_commands_at_the_limits_are_valid(make: Callable[[], commands.Command]) 
         (lambda: commands.delete_range(b"", b"", 0), BadRequest, "limit is 0"),
         (lambda: commands.delete_range(b"", b"", limits.COMMAND_OPERATIONS_MAX + 1), TooLarge, "10000"),
         (lambda: commands.delete_range(b"k" * (limits.KEY_BYTES_MAX + 1), b""), TooLarge, "4096"),
-        (lambda: commands.lease_grant(0, 1), BadRequest, "lease is 0"),
+        (lambda: commands.lease_grant(0, 1), BadRequest, "lease id is 0"),
         (lambda: commands.lease_grant(1, 0), BadRequest, "ttl_ms is 0"),
         (lambda: commands.session_open(b"", 10_000), BadRequest, "0 bytes"),
         (lambda: commands.session_open(b"s" * (limits.SESSION_BYTES_MAX + 1), 10_000), BadRequest, "65 bytes"),

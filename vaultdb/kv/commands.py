@@ -291,7 +291,7 @@ def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
 def compare_exists(key: bytes, exists: bool = True) -> Compare:
     check_key(key)
     if type(exists) is not bool:
-        raise BadRequest(f"exists is {exists!r}; it is true or false")
+        raise BadRequest(f"exists is {exists!r}; it must be true or false")
     return Compare(key, EXISTS, EQUAL, exists)
 
 
@@ -395,7 +395,7 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
     _check_range(start, end)
     _check_integer("limit", limit, 1)
     if limit > limits.COMMAND_OPERATIONS_MAX:
-        raise TooLarge(f"the limit is {limit}; at most {limits.COMMAND_OPERATIONS_MAX} keys are removed at once")
+        raise TooLarge(f"the limit is {limit}; at most {limits.COMMAND_OPERATIONS_MAX} keys can be deleted at once")
     return DeleteRange(DELETE_RANGE, start, end or limits.KEYS_END, limit)
 
 
@@ -444,7 +444,7 @@ def end_of_prefix(prefix: bytes) -> bytes:
 def check_key(key: bytes) -> None:
     """Raise BadRequest if the key is empty, or TooLarge if it is over the limit."""
     if not key:
-        raise BadRequest("the key is empty; a key has at least one byte")
+        raise BadRequest("the key is empty; a key must have at least one byte")
     if len(key) > limits.KEY_BYTES_MAX:
         message = f"the key {shown(key)} has {len(key)} bytes; the limit is {limits.KEY_BYTES_MAX}"
         raise TooLarge(message).naming(key=key.decode(errors="replace"))
@@ -455,7 +455,7 @@ def check_tape_prefix(prefix: bytes) -> None:
     a key made of the prefix and a number would be too long.
     """
     if not prefix:
-        raise BadRequest("the prefix is empty; the prefix of a tape has at least one byte")
+        raise BadRequest("the prefix is empty; the prefix of a tape must have at least one byte")
     if len(prefix) > limits.TAPE_PREFIX_BYTES_MAX:
         limit = f"the limit is {limits.TAPE_PREFIX_BYTES_MAX}, which leaves room for the number"
         message = f"the prefix {shown(prefix)} has {len(prefix)} bytes; {limit}"
@@ -494,7 +494,7 @@ def _check_value(key: bytes, value: bytes) -> None:
 
 def _check_size(operations: int, size_bytes: int) -> None:
     if operations == 0:
-        raise BadRequest("the command names no key")
+        raise BadRequest("the command has no keys; it needs at least one")
     if operations > limits.COMMAND_OPERATIONS_MAX:
         raise TooLarge(f"the command has {operations} operations; the limit is {limits.COMMAND_OPERATIONS_MAX}")
     if size_bytes > limits.COMMAND_BYTES_MAX:
@@ -503,7 +503,7 @@ def _check_size(operations: int, size_bytes: int) -> None:
 
 def _check_ttl_or_lease(ttl_ms: int, lease: int) -> None:
     if ttl_ms and lease:
-        raise BadRequest("a key has a ttl or a lease, not both")
+        raise BadRequest("a key can have a TTL or a lease, but not both")
     if lease:
         _check_lease(lease)
     else:
@@ -512,24 +512,26 @@ def _check_ttl_or_lease(ttl_ms: int, lease: int) -> None:
 
 def _check_ttl(ttl_ms: int, minimum: int, maximum: int) -> None:
     if type(ttl_ms) is not int or not minimum <= ttl_ms <= maximum:
-        raise BadRequest(f"ttl_ms is {ttl_ms!r}; it is an integer from {minimum} to {maximum}")
+        raise BadRequest(f"ttl_ms is {ttl_ms!r}; it must be an integer from {minimum} to {maximum}")
 
 
 def _check_lease(lease: int) -> None:
     if type(lease) is not int or not 1 <= lease <= INTEGER_MAX:
-        raise BadRequest(f"the lease is {lease!r}; it is an integer from 1 to {INTEGER_MAX}")
+        raise BadRequest(f"the lease id is {lease!r}; it must be an integer from 1 to {INTEGER_MAX}")
 
 
 def _check_session(session: bytes) -> None:
     if not 1 <= len(session) <= limits.SESSION_BYTES_MAX:
-        raise BadRequest(f"the session has {len(session)} bytes; it has 1 to {limits.SESSION_BYTES_MAX}")
+        raise BadRequest(f"the session id has {len(session)} bytes; it must have 1 to {limits.SESSION_BYTES_MAX}")
 
 
 def _check_relation(relation: int) -> None:
     if relation not in RELATIONS.values():
-        raise BadRequest(f"the relation is {relation!r}; it must be from {EQUAL} to {GREATER_OR_EQUAL}")
+        raise BadRequest(
+            f"the code of the comparison operator is {relation!r}; it must be from {EQUAL} to {GREATER_OR_EQUAL}"
+        )
 
 
 def _check_integer(name: str, number: int, minimum: int) -> None:
     if type(number) is not int or not minimum <= number <= INTEGER_MAX:
-        raise BadRequest(f"{name} is {number!r}; it is an integer from {minimum} to {INTEGER_MAX}")
+        raise BadRequest(f"{name} is {number!r}; it must be an integer from {minimum} to {INTEGER_MAX}")

@@ -27,17 +27,17 @@ This failure is not stored for retries, because a retry is in another entry and 
 
 MESSAGES = {
     OUT_OF_RANGE: "the sum is outside the given bounds, or is too large to store",
-    NOT_A_NUMBER: "the value is not a decimal number, or for an integer increment not a signed 64-bit integer",
+    NOT_A_NUMBER: "the stored value is not a decimal number, or is not the 64-bit integer that this increment needs",
     LEASE_NOT_FOUND: "there is no such lease: it has expired, was revoked, or was never granted",
-    LEASE_EXISTS: "there is a lease of this name already",
-    LEASE_FULL: "the lease would have too many keys, or too large ones",
+    LEASE_EXISTS: "a lease with this id already exists",
+    LEASE_FULL: "the lease would exceed its limit on the number or total size of keys; use another lease",
     SESSION_NOT_FOUND: "there is no such session: it has expired, was closed, or was never opened",
-    SESSION_EXISTS: "there is a session of this name already",
-    SEQUENCE_NOT_OPEN: "the sequence number was acknowledged already, or is too far above the lowest that was not",
-    IDEMPOTENCY_MISMATCH: "another command was sent under this idempotency key or sequence number before",
-    TOO_MANY: "there are too many sessions or leases",
-    ANSWER_TOO_LARGE: "the values that the transaction reads are too large for one answer, or for one step",
-    TOO_MUCH_AT_ONCE: "the commands that came at the same time read or remove too much together: send it again",
+    SESSION_EXISTS: "a session with this id already exists",
+    SEQUENCE_NOT_OPEN: "the sequence number is already acknowledged, or too far ahead of the oldest unacknowledged one",
+    IDEMPOTENCY_MISMATCH: "this idempotency key or sequence number was already used for a different command",
+    TOO_MANY: "the cluster has too many sessions or leases; close unused ones, or wait until they expire",
+    ANSWER_TOO_LARGE: "the transaction reads or returns too much data; split it into smaller transactions",
+    TOO_MUCH_AT_ONCE: "the command was rejected because concurrent commands read or deleted too much; send it again",
 }
 
 

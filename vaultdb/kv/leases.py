@@ -86,7 +86,7 @@ class LeaseTable:
         """
         row = self._state.row(rows.lease(name))
         if row is None:
-            message = f"there is no such lease as {name:x}: it has expired, was revoked, or was never granted"
+            message = f"there is no such lease ({name:x}): it has expired, was revoked, or was never granted"
             raise CommandFailed(LEASE_NOT_FOUND, message, lease=f"{name:x}")
         return rows.parse_lease(row)
 
@@ -230,7 +230,7 @@ class LeaseTable:
         """Return a lease that must exist. Raise BrokenInvariant if it does not."""
         row = self._state.row(rows.lease(name))
         if row is None:
-            raise BrokenInvariant(f"data is bound to the lease {name}, which is not there")
+            raise BrokenInvariant(f"a key is attached to the lease {name}, which does not exist")
         return rows.parse_lease(row)
 
 

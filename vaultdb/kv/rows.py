@@ -207,7 +207,7 @@ def parse_formats(value: bytes | None) -> Versions:
     try:
         return versions.in_use(json.loads(value))
     except ValueError as error:
-        raise CorruptData(f"the formats in use cannot be read: {value[:100]!r}") from error
+        raise CorruptData(f"the record of the active format versions cannot be read: {value[:100]!r}") from error
 
 
 def parse_number(value: bytes | None) -> int:
@@ -271,13 +271,13 @@ def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[
     offset = FINGERPRINT_BYTES + (NUMBER_BYTES if has_deadline else 0)
     result, end = _parse(value, offset)
     if end != len(value) or type(result) is not list:
-        raise CorruptData(f"a stored answer of {len(value)} bytes ends at byte {end}")
+        raise CorruptData(f"a stored command result is damaged: decoding ended at byte {end} of {len(value)}")
     return value[:FINGERPRINT_BYTES], int.from_bytes(value[FINGERPRINT_BYTES:offset], "big"), result
 
 
 def _numbers(value: bytes, expected: int) -> list[int]:
     if len(value) != expected * NUMBER_BYTES:
-        raise CorruptData(f"a row has {len(value)} bytes where {expected} numbers were expected")
+        raise CorruptData(f"an internal record is damaged: expected {expected} numbers, but found {len(value)} bytes")
     return [
         int.from_bytes(value[offset : offset + NUMBER_BYTES], "big") for offset in range(0, len(value), NUMBER_BYTES)
     ]
@@ -319,7 +319,7 @@ def _parse(data: bytes, offset: int) -> tuple[Any, int]:
         return _CONSTANTS[tag], offset
     end = offset + (NUMBER_BYTES if tag == b"i" else 4)
     if tag not in b"ibul" or not tag or end > len(data):
-        raise CorruptData(f"a stored answer cannot be read at byte {offset - 1} of {len(data)}")
+        raise CorruptData(f"a stored command result cannot be decoded at byte {offset - 1} of {len(data)}")
     if tag == b"i":
         return int.from_bytes(data[offset:end], "big", signed=True), end
     length, offset = int.from_bytes(data[offset:end], "big"), end
@@ -331,10 +331,10 @@ def _parse(data: bytes, offset: int) -> tuple[Any, int]:
         return items, offset
     end = offset + length
     if end > len(data):
-        raise CorruptData(f"a stored answer ends {end - len(data)} bytes early")
+        raise CorruptData(f"a stored command result is truncated by {end - len(data)} bytes")
     if tag == b"b":
         return data[offset:end], end
     try:
         return data[offset:end].decode(), end
     except UnicodeDecodeError as error:
-        raise CorruptData(f"a stored answer holds a text that is none at byte {offset}") from error
+        raise CorruptData(f"a stored command result contains invalid UTF-8 at byte {offset}") from error

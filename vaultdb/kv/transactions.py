@@ -327,7 +327,7 @@ def _parse_integer(key: bytes, value: bytes) -> int:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
-    message = f"the value of {shown(key)} is {shown(value)}, which is not an integer in decimal of 64 bits with a sign"
+    message = f"the value of {shown(key)} is {shown(value)}, which is not a signed 64-bit integer"
     raise CommandFailed(NOT_A_NUMBER, message, key=key)
 
 

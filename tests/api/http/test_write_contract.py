@@ -294,13 +294,13 @@ class TestTransactions:
             (
                 {"compare": [{"key": "cash", "exists": False}], "else": [{"get": "cash"}, {"increment": "name"}]},
                 "not_a_number",
-                'else[1]: the value of "name" is "ten", which is not an integer in decimal of 64 bits with a sign',
+                'else[1]: the value of "name" is "ten", which is not a signed 64-bit integer',
                 {"operation": "else[1]", "key": "name"},
             ),
             (
                 {"then": [{"get": "cash"}, {"put": "a", "value": "", "lease": "AB"}]},
                 "lease_not_found",
-                "then[1]: there is no such lease as ab: it has expired, was revoked, or was never granted",
+                "then[1]: there is no such lease (ab): it has expired, was revoked, or was never granted",
                 {"operation": "then[1]", "key": "a", "lease": "ab"},
             ),
         ],

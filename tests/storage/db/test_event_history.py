@@ -337,5 +337,5 @@ def test_history_metadata_of_the_wrong_size_is_corruption(tmp_path: Path) -> Non
     engine._db.put(HISTORY_KEY, b"short", engine._write_options)
     engine.flush()
     engine.close()
-    with pytest.raises(CorruptData, match="describes its history in 5 bytes; it should be 24"):
+    with pytest.raises(CorruptData, match="history metadata has 5 bytes instead of 24"):
         open_engine(tmp_path / "db")

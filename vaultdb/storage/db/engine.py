@@ -196,7 +196,7 @@ class Engine:
         revision, the history is cleared.
         """
         if position.revision > REVISION_MAX:
-            raise BrokenInvariant(f"revision {position.revision} is above {REVISION_MAX}, the last one")
+            raise BrokenInvariant(f"revision {position.revision} exceeds the maximum of {REVISION_MAX}")
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         revision, header = -1, b""
@@ -484,7 +484,7 @@ class Engine:
                 everything.seek_to_first()
                 everything.status()
                 if everything.valid():
-                    raise CorruptData(f"the database {path} names no format version; this is not VaultDB's data")
+                    raise CorruptData(f"the database {path} has no format version, so VaultDB did not create it")
                 self._put_format()
                 self.key_count.is_complete = True
                 return
@@ -493,7 +493,9 @@ class Engine:
             return
         version = FORMAT.unpack(stored)[0]
         if version not in FORMATS_READ:
-            raise CorruptData(f"the database {path} has format version {version}; this program knows {FORMAT_VERSION}")
+            raise CorruptData(
+                f"the database {path} has format version {version}; this release supports {FORMAT_VERSION}"
+            )
         if version != FORMAT_VERSION and may_upgrade:
             with self._translate_errors:
                 self._put_format()
@@ -509,7 +511,7 @@ class Engine:
             return AppliedPosition()
         if len(stored) != POSITION.size:
             raise CorruptData(
-                f"the database {path} has a position of {len(stored)} bytes; it should be {POSITION.size}"
+                f"the database {path} is damaged: its log position has {len(stored)} bytes instead of {POSITION.size}"
             )
         return AppliedPosition(*POSITION.unpack(stored))
 
@@ -518,7 +520,8 @@ class Engine:
             stored = self._db.get(HISTORY_KEY)
         if stored is not None and len(stored) != HISTORY_EXTENT.size:
             raise CorruptData(
-                f"the database {path} describes its history in {len(stored)} bytes; it should be {HISTORY_EXTENT.size}"
+                f"the database {path} is damaged: its history metadata has {len(stored)} bytes"
+                f" instead of {HISTORY_EXTENT.size}"
             )
         return EventHistory(settings, self, stored, self._position.revision)
 
@@ -547,8 +550,8 @@ class _ErrorTranslator:
         if _UNREADABLE.search(text):
             raise CorruptData(f"the database {self.path} cannot be read: {text}") from error
         if "IO error" in text or "No space left" in text or "(os error " in text or isinstance(error, OSError):
-            raise IoFailed(f"the database {self.path} failed: {text}") from error
-        raise BrokenInvariant(f"RocksDB in {self.path} refused a call: {text}") from error
+            raise IoFailed(f"an I/O operation on the database {self.path} failed: {text}") from error
+        raise BrokenInvariant(f"RocksDB returned an unexpected error for the database {self.path}: {text}") from error
 
 
 def _is_new(path: Path) -> bool:
@@ -559,7 +562,7 @@ def _is_new(path: Path) -> bool:
     if (path / "CURRENT").exists():
         return False
     if any(path.glob("*.sst")):
-        raise CorruptData(f"the database {path} has tables, but lacks its CURRENT file")
+        raise CorruptData(f"the database {path} is damaged: it has table files, but no CURRENT file")
     return True
 
 
@@ -581,8 +584,8 @@ def _ensure_raw_mode(path: Path) -> None:
         except ValueError:
             mode = None
         if isinstance(mode, dict) and mode.get("raw_mode") is False:
-            raise CorruptData(f"the database {path} was not written in raw mode; this is not VaultDB's data")
+            raise CorruptData(f"the database {path} is not in rocksdict's raw mode, so VaultDB did not create it")
         if mode != _MODE:
             write_durably(mode_file, json.dumps(_MODE))
     except OSError as error:
-        raise IoFailed(f"{mode_file} cannot be used: {error.strerror}") from error
+        raise IoFailed(f"cannot read or write {mode_file}: {error.strerror}") from error
