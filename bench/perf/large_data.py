@@ -6,6 +6,8 @@ The nodes have the default settings. They are loaded through consensus, in rando
 cannot compress much. There is a row for each size, in GB of keys and values. A restart lasts until the node's first
 linearizable read, for which it must have caught up. The other steps are timed as commands, and each is followed by
 random reads that check the values. TMPDIR needs room for about five times the largest size, plus 4 GB.
+
+The load time ends when every node has applied the writes. The other steps begin once compaction has finished.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import shutil
 import signal
 import statistics
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import psutil
 
@@ -37,6 +39,7 @@ COLUMNS = (
 )  # fmt: skip
 RESTART_COLUMNS = ("restart after", "median (ms)", "worst (ms)")
 """The headings of the table of `--only-restart`."""
+SETTLES_WITHIN_MS = 1_800_000
 _NODE = 2
 _WRITE_KEYS_MAX = 5_000
 _WRITE_BYTES_MAX = 2 * limits.MIB
@@ -76,6 +79,21 @@ def _write(cluster: LocalCluster, body: bytes) -> None:
 
 def _wait_for_key(cluster: LocalCluster, node: int, number: int = 0) -> None:
     wait_until(lambda: cluster.get(node, key_of(number)), f"node{node} has {key_of(number)}", _WAIT_MS, _POLL_MS)
+
+
+def is_settled(rocksdb: Mapping[str, float]) -> bool:
+    """Return whether RocksDB's statistics show that no background work is running or due."""
+    return not any(rocksdb[name] for name in ("compaction_pending", "running_compactions", "running_flushes"))
+
+
+def settle(cluster: LocalCluster) -> None:
+    """Wait until every node has flushed and compacted its writes."""
+
+    def has_settled(node: int) -> bool:
+        storage = cluster.full_status(node)["storage"]
+        return bool(storage) and storage["flushed_index"] == storage["applied_index"] and is_settled(storage["rocksdb"])
+
+    wait_until(lambda: all(map(has_settled, range(cluster.nodes))), "compaction has finished", SETTLES_WITHIN_MS, 500)
 
 
 def stop_cleanly(cluster: LocalCluster) -> None:
@@ -139,6 +157,7 @@ def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> 
     begun_ns = monotonic_ns()
     load(cluster, keys, value_bytes)
     yield f"{(monotonic_ns() - begun_ns) / NS_PER_S:,.1f}"
+    settle(cluster)
     latencies, keys_per_s = random_reads(cluster, keys, value_bytes)
     memory = [
         sum(psutil.Process(pid).memory_full_info().pss for pid in cluster.pids(node).values()) for node in range(3)
@@ -175,6 +194,7 @@ def main() -> int:
         with LocalCluster(3) as cluster:
             if arguments.only_restart:
                 load(cluster, keys, arguments.value_bytes)
+                settle(cluster)
                 configuration = config.load(cluster.config_path, environment={})
                 print(tables.table(RESTART_COLUMNS, restarts(cluster, configuration, arguments.rounds)))
                 continue

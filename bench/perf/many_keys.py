@@ -7,8 +7,8 @@ New keys are written at full speed in random order, one per command, with `--per
 There is a line of output per hundred thousand keys up to a million, and per million after that. It shows the rate since
 the last line, by the clock and by the processor time of this thread and of the whole process (including flushes and
 compactions), write amplification, size on disk, and memory. At the end the last rate is compared with the first one,
-and keys are read at random. Then a new process opens the database, with its files out of the page cache, after a clean
-stop and after a kill -9, and the time to the first value read is measured.
+and keys are read at random once compaction has finished. Then a new process opens the database, with its files out of
+the page cache, after a clean stop and after a kill -9, and the time to the first value read is measured.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from pathlib import Path
 import psutil
 
 from bench.harness import tables
+from bench.harness.cluster import wait_until
+from bench.perf.large_data import SETTLES_WITHIN_MS, is_settled
 from vaultdb import config, limits
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
@@ -39,7 +41,7 @@ from vaultdb.storage.db.flusher import Flusher
 
 COLUMNS = ("keys stored", "puts/s", "write amplification", "disk (MB)", "memory (MB)")
 """The headings of the summary table. It has a row for each power of ten of stored keys, and a row for the final
-number.
+number, whose sizes are taken after compaction has finished.
 """
 STEP_KEYS = 100_000
 LARGE_STEP_KEYS = 1_000_000
@@ -107,9 +109,13 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
         cpu_us = (time.thread_time() - cpu) * 1e6 / (end - first)
         cpu_all_us = (time.process_time() - cpu_all) * 1e6 / (end - first)
         print(f"{end:12,}{rate:10,.0f}{cpu_us:7.2f}{cpu_all_us:9.2f}{figures(engine)}", flush=True)
-        if end == keys_count or str(end).rstrip("0") == "1":
+        if end < keys_count and str(end).rstrip("0") == "1":
             summary.append((f"{end:,}", f"{rate:,.0f}", *footprint(engine)))
     flusher.close()
+    started = time.perf_counter()
+    wait_until(lambda: is_settled(engine.statistics()), "compaction has finished", SETTLES_WITHIN_MS)
+    print(f"compaction finished {time.perf_counter() - started:.1f} s after the last write:{figures(engine)}")
+    summary.append((f"{keys_count:,}", f"{rate:,.0f}", *footprint(engine)))
     print(tables.table(COLUMNS, summary))
     print(f"the last rate is {rate / first_rate:.2f} of the first, the worst {worst_rate / first_rate:.2f}")
     for keys_per_read in (1, 100):

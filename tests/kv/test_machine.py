@@ -89,7 +89,7 @@ def test_log_time_is_the_highest_stamp_seen() -> None:
 def test_an_entry_out_of_order_is_a_broken_invariant_and_changes_nothing(index: int) -> None:
     replica = StateMachine(MemoryStore())
     apply_one(replica)
-    with pytest.raises(BrokenInvariant, match=f"entry {index} .* applied 1"):
+    with pytest.raises(BrokenInvariant, match=f"entry {index}: the last applied entry is 1"):
         replica.begin(index, 9)
     assert (replica.applied_index, replica.clock_ms) == (1, 0)
 

@@ -114,6 +114,7 @@ class Engine:
         )
         self.auto_compaction = auto_compaction
         self._memtable_bytes = settings.memtable_bytes
+        self._bulk_flushes = 0
         try:
             with self._translate_errors:
                 # Without `column_families`, rocksdict opens an existing database with the options in its OPTIONS file,
@@ -276,10 +277,25 @@ class Engine:
 
     def set_auto_compaction(self, enabled: bool) -> None:
         """Allow or prevent new compactions. A running one continues. This takes a few milliseconds."""
+        self._set_option("disable_auto_compactions", "false" if enabled else "true")
+        self.auto_compaction = enabled
+
+    def resize_base_level(self) -> None:
+        """Adapt the compaction of level 0 to the recent writes (tuning.py). Call this before each flush. It takes a few
+        milliseconds when a bulk load begins or ends.
+        """
+        was_bulk_load = self._bulk_flushes >= tuning.BULK_FLUSHES
+        is_bulk_flush = tuning.is_bulk_flush(self.memtable_bytes, self._property("num-deletes-active-mem-table"))
+        self._bulk_flushes = self._bulk_flushes + 1 if is_bulk_flush else 0
+        is_bulk_load = self._bulk_flushes >= tuning.BULK_FLUSHES
+        if is_bulk_load != was_bulk_load:
+            size_bytes = tuning.base_level_bytes(self._memtable_bytes, is_bulk_load=is_bulk_load)
+            self._set_option("max_bytes_for_level_base", str(size_bytes))
+
+    def _set_option(self, name: str, value: str) -> None:
         # The setting takes effect even on a full disk. Only writing RocksDB's OPTIONS file fails, which nothing needs.
         with contextlib.suppress(IoFailed), self._translate_errors:
-            self._db.set_options({"disable_auto_compactions": "false" if enabled else "true"})
-        self.auto_compaction = enabled
+            self._db.set_options({name: value})
 
     def view(self, end: bytes = b"") -> DatabaseView:
         """Return a read-only snapshot of the current data below the key `end`, which does not see later writes. An

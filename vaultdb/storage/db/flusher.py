@@ -58,6 +58,7 @@ class Flusher:
         if self._is_due(now_ns) and self._disk_space.has_free_space():
             self._started_index = applied_index
             self._dirty_since_ns = None
+            self._engine.resize_base_level()
             self._running = self._pool.submit(self._engine.flush)
         return False
 

@@ -40,21 +40,26 @@ check when a read misses. Universal compaction also writes less, but needs twice
 LEVEL0_FILES_SLOW = 28
 LEVEL0_FILES_STOP = 40
 _BASE_LEVEL_BYTES = 32 * limits.MIB
-"""The maximum size of the level into which level 0 is compacted.
+"""The maximum size of the level into which level 0 is compacted, except during a bulk load.
 
 Every flushed file spans all kinds of record (layout.py), so compacting it rewrites this whole level, however little it
 contains. In the levels below, only the files around the changed keys are rewritten.
 """
+BULK_FLUSHES = 3
+"""The number of consecutive large flushes that count as a bulk load."""
 _TABLE_BYTES = 8 * limits.MIB
 """Small files limit how much unchanged data is rewritten with a change, and let successive backups share more files."""
+_OVERLAP_TABLES_MAX = 6
+"""A file is split so that it overlaps at most about this many files of the next level. Otherwise, a small file with a
+few distant keys would cause all the data between them to be rewritten.
+"""
 _LARGEST_TABLE_BYTES = 64 * limits.MIB
 """The size of the files that releases before 0.4.0 wrote. Such a file remains until keys in its range change."""
 MERGE_BYTES = 11 * _LARGEST_TABLE_BYTES
 """The size of a compaction below the first two levels: one table, and about ten that it overlaps in the next level."""
 MANUAL_MERGE_BYTES = 2 * 25 * _LARGEST_TABLE_BYTES
-"""The most bytes that a manually requested compaction merges at once, below RocksDB's first two levels. RocksDB adds
-input files until their size equals that of 25 table files, and one input file may overlap another 25 in the next level.
-The limit is approached when the upper level is sparse.
+"""The most bytes that a manually requested compaction merges at once, below RocksDB's first two levels. The limit is
+approached only with files from releases before 0.4.0, each of which may overlap 25 others in the next level.
 """
 _DELETIONS_MAX = 24_576
 _DELETIONS_WINDOW = 32_768
@@ -108,6 +113,7 @@ def options(
     options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES_SLOW)
     options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_STOP)
     options.set_target_file_size_base(_TABLE_BYTES)
+    options.set_max_compaction_bytes(_OVERLAP_TABLES_MAX * _TABLE_BYTES)
     options.set_max_bytes_for_level_base(_BASE_LEVEL_BYTES)
     options.set_compression_type(rocksdict.DBCompressionType.lz4())  # zstd makes a put a quarter slower
     options.set_disable_auto_compactions(not auto_compaction)
@@ -116,6 +122,20 @@ def options(
     options.set_max_log_file_size(_DIAGNOSTICS_FILE_BYTES)
     options.set_keep_log_file_num(_DIAGNOSTICS_FILES_MAX)
     return options
+
+
+def is_bulk_flush(size_bytes: int, deletions: int) -> bool:
+    """Return whether a memtable is large, and has too few tombstones for its file to be compacted at once."""
+    return size_bytes >= _BASE_LEVEL_BYTES // 2 and deletions < _DELETIONS_MAX
+
+
+def base_level_bytes(memtable_bytes: int, *, is_bulk_load: bool) -> int:
+    """Return the maximum size of the level into which level 0 is compacted.
+
+    RocksDB compacts level 0 as soon as it outgrows that level. With the usual size, a bulk load would be compacted one
+    file at a time, which doubles its disk writes.
+    """
+    return max(_BASE_LEVEL_BYTES, _LEVEL0_FILES * memtable_bytes if is_bulk_load else 0)
 
 
 def read_options(high: bytes, *, skipped_max: int, fill_cache: bool) -> rocksdict.ReadOptions:
