@@ -29,12 +29,10 @@ class _LoopScheduler(Scheduler):
         """The slice of this iteration, or None if no long work has run yet."""
         self._is_first_step = False
         self._is_scheduled = False
-        self._must_poll = False
-        """Whether a slice has started outside the queue, so that the sockets must be polled before the next one."""
 
     def current_slice(self) -> Slice:
         if self._current is None:
-            self._current, self._must_poll = Slice(), True
+            self._current = Slice()
             self.schedule()
         return self._current
 
@@ -50,12 +48,11 @@ class _LoopScheduler(Scheduler):
             self.loop.call_soon(self._run)
 
     def _run(self) -> None:
+        self._current = None
         try:
-            if not (self._must_poll and self.busy):
-                self._current = None
-                self.run_slice()
+            self.run_slice()
         finally:
-            self._is_scheduled = self._is_first_step = self._must_poll = False
+            self._is_scheduled = self._is_first_step = False
             if self._current is not None:
                 self.schedule()
 
@@ -72,9 +69,9 @@ _thread = _PerThread()
 
 
 def _scheduler() -> _LoopScheduler:
-    loop, scheduler = asyncio.get_running_loop(), _thread.scheduler
-    if scheduler is None or scheduler.loop is not loop:
-        scheduler = _thread.scheduler = _LoopScheduler(loop)
+    scheduler = _thread.scheduler
+    if scheduler is None or not scheduler.loop.is_running():  # `get_running_loop` would make a system call.
+        scheduler = _thread.scheduler = _LoopScheduler(asyncio.get_running_loop())
     return scheduler
 
 

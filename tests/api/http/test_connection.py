@@ -19,7 +19,7 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX
+from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX, STEP_REQUESTS
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
@@ -259,7 +259,7 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
 
 
 def test_a_pipeline_is_answered_in_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    expire_after(monkeypatch, 4)
+    expire_after(monkeypatch, 1)
 
     async def scenario() -> None:
         with MemoryConnection(lambda _: OK) as pipeline, MemoryConnection(lambda _: OK) as single:
@@ -267,7 +267,7 @@ def test_a_pipeline_is_answered_in_time_slices(monkeypatch: pytest.MonkeyPatch) 
             single.send(GET)
             assert single.client.statuses == [200]
             pipeline.connections.begin_shutdown()  # The requests that have been received are still answered.
-            assert await most_per_iteration(lambda: len(pipeline.client.statuses), 300) <= 6
+            assert await most_per_iteration(lambda: len(pipeline.client.statuses), 300) <= STEP_REQUESTS + 1
             assert pipeline.client.is_closed
 
     asyncio.run(scenario())

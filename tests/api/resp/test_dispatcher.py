@@ -355,6 +355,19 @@ def test_pipelines_do_not_hold_up_others(monkeypatch: pytest.MonkeyPatch) -> Non
     scenario(run)
 
 
+def test_the_next_batch_is_parsed_while_one_is_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    expire_after(monkeypatch, 4)
+
+    async def run() -> None:
+        client = Client()
+        client.node.is_paused = True
+        await client.ask(*[("INCR", "n")] * 2 * COMMANDS_MAX)
+        assert client.node.messages == [("write", COMMANDS_MAX)]
+        assert len(client.protocol.dispatcher.waiting) == COMMANDS_MAX
+
+    scenario(run)
+
+
 @pytest.mark.parametrize(("last", "replies"), [(b"", 2_000), (b"QUIT\r\n", 1), (b"*x\r\n", 1)])
 def test_time_slices_change_neither_the_batches_nor_the_end_of_a_pipeline(
     monkeypatch: pytest.MonkeyPatch, last: bytes, replies: int

@@ -40,6 +40,8 @@ PIECE_BYTES = 2 * limits.KIB
 """The parser cannot be interrupted, so it is fed this many bytes at a time."""
 _LARGE_PIECE_BYTES = 16 * limits.KIB
 """Within a large command, which costs little per byte, the pieces grow to this size."""
+_SHORT_PIPELINE_BYTES = 32 * limits.KIB
+_SHORT_PIPELINE_LINES = 256
 _NEVER = 1 << 63
 
 
@@ -178,7 +180,7 @@ class RedisConnection(asyncio.Protocol):
         if self._is_ending:
             return
         self._unanswered_bytes += len(data)
-        if self._unparsed or len(data) > PIECE_BYTES:
+        if self._unparsed or (len(data) > PIECE_BYTES and not _is_short_pipeline(data)):
             self._unparsed += data
             self._parse_batch()
         else:
@@ -330,3 +332,8 @@ class RedisConnection(asyncio.Protocol):
             self._fast_get_level = dispatcher.session.fast_get_level
         elif self.deadline_ns == _NEVER:
             self.deadline_ns = self._connections.deadline_ns()
+
+
+def _is_short_pipeline(data: bytes) -> bool:
+    """Return whether `data` has so few commands that it is quick to parse, although it is larger than one piece."""
+    return len(data) <= _SHORT_PIPELINE_BYTES and data.count(b"\n") <= _SHORT_PIPELINE_LINES

@@ -79,7 +79,7 @@ class CommandDispatcher:
         on_progress: Callable[[], None],
     ) -> None:
         """`send` writes to the client, and may set `is_write_paused` if the client must read its replies before it gets
-        more. `on_progress` is called whenever an asynchronous operation has finished.
+        more. `on_progress` is called whenever an asynchronous operation has advanced or finished.
         """
         self.session = session
         self.waiting: deque[RespRequest] = deque()
@@ -159,8 +159,7 @@ class CommandDispatcher:
                 if not batch.writes:
                     break
                 self.is_in_flight = True
-                fill = partial(self._fill_batch, batch, count - taken, is_unrestricted=is_unrestricted)
-                loop_slices.defer(PIPELINE_JOB, fill)
+                loop_slices.defer(PIPELINE_JOB, partial(self._continue_batch, batch, count - taken, is_unrestricted))
                 return
             if not self._dispatch_request(waiting[0], batch, is_unrestricted):
                 break
@@ -177,6 +176,10 @@ class CommandDispatcher:
                 batch.begin(self._node, self._finish)
         elif batch.replies:
             self._send_replies(batch.replies)
+
+    def _continue_batch(self, batch: PipelineBatch, count: int, is_unrestricted: bool) -> None:
+        self._fill_batch(batch, count, is_unrestricted=is_unrestricted)
+        self._on_progress()  # The connection parses the next batch while this one is in flight.
 
     async def _begin_after_subscriptions(self, batch: PipelineBatch, node: Node) -> None:
         """Begin the batch once pending subscriptions are active. As in Redis, a client that subscribed before a write

@@ -37,6 +37,8 @@ MESSAGE_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
 """The size limit of a request on the wire: headers, and the body with its chunked framing."""
 PIPELINED_MAX = 128
 """Parsing pauses while this many requests of a connection are queued."""
+STEP_REQUESTS = 16
+"""This many pipelined requests are handled without checking the time slice, so that short pipelines are not split."""
 PIECE_BYTES = 2 * limits.KIB
 """The parser cannot be interrupted, so it is fed this many bytes at a time."""
 _LARGE_PIECE_BYTES = 16 * limits.KIB
@@ -294,7 +296,7 @@ class HttpConnection(asyncio.Protocol):
             while parsed_bytes < len(data) and len(self._requests) < PIPELINED_MAX:
                 piece_bytes = PIECE_BYTES
                 if parsed_bytes:
-                    if len(self._requests) > 1 and not loop_slices.has_time():
+                    if len(self._requests) > STEP_REQUESTS and not loop_slices.has_time():
                         break
                     if len(self._body) > _LARGE_PIECE_BYTES:
                         piece_bytes = _LARGE_PIECE_BYTES
@@ -387,14 +389,15 @@ class HttpConnection(asyncio.Protocol):
         """Pass queued requests to the handler in order, for as long as it responds immediately."""
         if self._is_dispatching:
             return  # the handler has replied from within the loop below, and recursion would overflow the stack
-        self._is_dispatching = True
+        self._is_dispatching, handled = True, 0
         while self._requests and self._writable is None:
             request = self._requests[0]
             if request.is_dispatched and (request.body_limit is None or not request.is_complete):
                 break
-            if len(self._requests) > 1 and not loop_slices.has_time():
+            if handled >= STEP_REQUESTS and len(self._requests) > 1 and not loop_slices.has_time():
                 self._defer()
                 break
+            handled += 1
             request.is_dispatched, request.body_limit = True, None
             answer = self._shared.handle(request)
             if answer is not None:

@@ -21,7 +21,7 @@ from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 T = TypeVar("T")
 
-SMALL_BODY_BYTES = 8 * limits.KIB
+SMALL_BODY_BYTES = 16 * limits.KIB
 """A body up to this size is parsed without interruption."""
 SLICED_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
 """The total size of the bodies that are being parsed in time slices. Further bodies are parsed without interruption, so
