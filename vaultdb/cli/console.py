@@ -141,11 +141,15 @@ class DataCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.ignore_unknown_options = any(_NEGATIVE.fullmatch(one) for one in args)
+        ctx.allow_extra_args = True  # They are rejected below, with a hint.
         try:
-            return super().parse_args(ctx, args)
+            extra = super().parse_args(ctx, args)
         except click.NoSuchOption as error:
             message = f"{error.format_message()} If a key or value starts with -, put -- before it, after all options."
             raise click.UsageError(message, ctx) from error
+        if extra and not ctx.resilient_parsing:
+            ctx.fail(f"Got an unexpected extra argument ({extra[0]}). If a key or value contains spaces, quote it.")
+        return extra
 
 
 def echo_if_possible(message: str) -> None:

@@ -35,7 +35,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "A cluster on this machine": {
         "start": ("admin.local_cluster", "Start the cluster and the monitor."),
         "stop": ("admin.local_cluster", "Stop all nodes on this machine."),
-        "restart": ("admin.local_cluster", "Restart a node, or start one that is down."),
+        "restart": ("admin.local_cluster", "Restart a node, running or not."),
         "kill": ("admin.local_cluster", "Send SIGKILL to a node, or to one of its processes."),
         "demo": ("admin.local_cluster", "Replay real prices, and kill the leader along the way."),
     },

@@ -312,8 +312,7 @@ class Rebuild:
         else:
             self._notify(
                 f"{self._name} is not managed by a launcher, so start it now in the usual way; this command will wait"
-                " for"
-                " it."
+                " for it."
             )
 
     def _stop(self, node: NodeConfig) -> None:

@@ -105,6 +105,7 @@ def test_negative_numbers_are_values(client: Client[bytes]) -> None:
         assert refused.exit_code == 2
         assert "No such option" in refused.stderr
         assert "put -- before it" in refused.stderr
+    assert "(world). If a key or value contains spaces, quote it." in run("put", "a", "hello", "world").stderr
     output_of("put", "a", "--", "-x")
     assert client.get("a") == b"-x"
 

@@ -225,7 +225,7 @@ def kill(options: ClusterOptions, name: str, process: str | None) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def restart(options: ClusterOptions, name: str) -> None:
-    """Restart a node, or start one that is down. A running node is shut down cleanly first.
+    """Restart a node, running or not. A running node is shut down cleanly first.
 
     The node reloads its configuration.
     """

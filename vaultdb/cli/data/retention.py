@@ -38,7 +38,9 @@ def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | No
         raise click.UsageError("Specify either --all, or at least one of --age and --count.")
     age_s = None if age is None else durations.Duration(None).convert(age, None, None)
     client.set_retention(prefix, age_s=age_s, count=count)
-    click.echo(f"Changes to {_describe_prefix(prefix)} are retained from now on: {_describe_rule(age_s, count)}.")
+    period = f"for {durations.format_duration(age_s)}" if age_s else "indefinitely"
+    limit = f", up to the last {count} per key" if count else ""
+    click.echo(f"Future changes to {_describe_prefix(prefix)} will be retained {period}{limit}.")
 
 
 @retention.command("list", cls=DataCommand)
