@@ -76,6 +76,8 @@ COMMANDS_WITH_RANGES = 6
 """From this version of `commands` on, transactions can check that a range of keys is unchanged and compare with <= and
 >=, and increments can be decimal.
 """
+COMMANDS_WITH_SMALL_EXPIRIES = 6
+"""From this version of `commands` on, a small log entry expires fewer keys (limits.EXPIRIES_PER_SMALL_ENTRY)."""
 
 
 def to_dict(versions: Versions) -> dict[str, int]:

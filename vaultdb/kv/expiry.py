@@ -10,7 +10,7 @@ from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState, binding_of
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, VALUE_FIELD
-from vaultdb.versions import COMMANDS_WITH_AUTHORS
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_SMALL_EXPIRIES
 
 
 class Expirer:
@@ -30,21 +30,25 @@ class Expirer:
         self._sessions = sessions
         self._deduplicator = answers
 
-    def expire(self, *, keep_leases: bool = False) -> None:
+    def expire(self, *, is_small: bool, keep_leases: bool) -> None:
         """Remove the keys, leases, sessions and idempotency keys that have expired, oldest deadline first.
 
         It stops after removing limits.EXPIRIES_PER_ENTRY stored records or reading limits.EXPIRED_BYTES_PER_ENTRY of
         values, and leaves the rest to the next entry. A lease or session is removed completely or not at all. The first
-        item is always removed, however large it is.
+        item is always removed, however large it is. If the entry `is_small`, a lower limit may apply.
 
         Keys whose TTL has expired are removed as one revision, and keys whose lease has ended as another. Before
         command version 4, both groups share one revision. With `keep_leases`, the second revision is left to the next
         entry.
         """
-        due = self._deadlines.due(limits.EXPIRIES_PER_ENTRY)
+        rows_max = limits.EXPIRIES_PER_ENTRY
+        is_lagging = self._state.clock_ms - self._deadlines.next_due_ms > limits.EXPIRY_LAG_MS
+        if is_small and not is_lagging and self._state.in_use.commands >= COMMANDS_WITH_SMALL_EXPIRIES:
+            rows_max = limits.EXPIRIES_PER_SMALL_ENTRY
+        due = self._deadlines.due(rows_max)
         versions = self._state.iter_values([name for _, kind, name, _ in due if kind == rows.DATA])
         removed: dict[bytes, int] = {}
-        rows_left, bytes_left = limits.EXPIRIES_PER_ENTRY, limits.EXPIRED_BYTES_PER_ENTRY
+        rows_left, bytes_left = rows_max, limits.EXPIRED_BYTES_PER_ENTRY
         for entry in due:
             deadline_ms, kind, name, _ = entry
             versioned, answers, size, size_bytes = None, [], 1, 0
@@ -57,7 +61,7 @@ class Expirer:
             elif kind == rows.SESSIONS:
                 answers = self._sessions.answer_rows(name)
                 size = 1 + len(answers)
-            if rows_left < limits.EXPIRIES_PER_ENTRY and (size > rows_left or size_bytes > bytes_left):
+            if rows_left < rows_max and (size > rows_left or size_bytes > bytes_left):
                 break
             rows_left -= size
             bytes_left -= size_bytes

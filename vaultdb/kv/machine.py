@@ -122,9 +122,18 @@ class StateMachine:
     def keys_deleted(self) -> int:
         return self._state.keys_deleted
 
-    def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
+    def begin(
+        self,
+        index: int,
+        stamp_ms: int,
+        behind_ms: int | None = None,
+        *,
+        is_small: bool = False,
+        keep_leases: bool = False,
+    ) -> None:
         """Start applying the log entry at `index`: advance the clock to its timestamp `stamp_ms`, and remove what has
-        expired. The caller then passes the entry's commands to `apply`.
+        expired. The caller then passes the entry's commands to `apply`. `is_small` says whether the entry has at most
+        limits.SMALL_ENTRY_BYTES.
 
         `behind_ms` is how far `stamp_ms` is behind the wall clock, or None if the entry does not record that. With
         `keep_leases`, expired leases and their keys are left for the next entry. A replay uses this to stop at the
@@ -141,7 +150,7 @@ class StateMachine:
             recorded_time.record_clock_offset(state, behind_ms)
         state.clock_ms = max(state.clock_ms, stamp_ms)
         if 0 < self._deadlines.next_due_ms <= state.clock_ms:
-            self._expirer.expire(keep_leases=keep_leases)
+            self._expirer.expire(is_small=is_small, keep_leases=keep_leases)
 
     def activate_versions(self, in_use: Versions) -> None:
         """Activate these format versions from the current entry on."""

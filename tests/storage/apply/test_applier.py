@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.kv.memory_store import MemoryStore
 from tests.storage.databases import entry
-from vaultdb import limits
+from vaultdb import limits, versions
+from vaultdb.config import StorageSettings
 from vaultdb.errors import IoFailed
 from vaultdb.kv import commands
 from vaultdb.kv.machine import Result, StateMachine
@@ -17,6 +19,7 @@ from vaultdb.storage.apply import applier as applier_module
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import RESULTS_BYTES_MAX, split_into_messages
 from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.snapshots.replay import Replay
 from vaultdb.wire.codec import pack
 
 
@@ -152,3 +155,25 @@ def test_after_a_failed_write_the_remaining_entries_are_retried_too(monkeypatch:
     store.is_full = False
     assert applier.apply(1, payloads)
     assert numbers_of(applier.write()) == [3, 4, 5]
+
+
+@pytest.mark.parametrize(
+    ("version", "keys", "late_ms", "expired"),
+    [(6, 1, 0, 400), (6, 1, 2_000, 400), (6, 1, 2_001, 1_000), (6, 300, 0, 1_000), (5, 1, 0, 1_000)],
+)
+def test_a_small_entry_expires_fewer_keys_unless_expiry_lags(
+    tmp_path: Path, version: int, keys: int, late_ms: int, expired: int
+) -> None:
+    """These numbers decide how a log replays, so they must never change within a command format."""
+    payloads = [
+        pack([versions.to_dict(versions.NEWEST._replace(commands=version))]),
+        entry(commands.put([(b"old%d" % key, b"") for key in range(1_500)], ttl_ms=100), stamp_ms=900),
+        entry(commands.put([(b"%d" % key, b"") for key in range(keys)], ttl_ms=100), stamp_ms=1_000 + late_ms),
+    ]
+    machine = StateMachine(RecordingStore())
+    Applier(machine, 0, StorageCounters()).apply(1, payloads)
+    replayer = Replay(tmp_path, StorageSettings())
+    replayer.run(enumerate(payloads, 1))
+    left = len(replayer.engine.keys_in(b"old", b"ole", 1_500))
+    replayer.close()
+    assert machine.keys_deleted == 1_500 - left == expired

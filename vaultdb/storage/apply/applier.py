@@ -31,7 +31,7 @@ _HEARTBEAT_REQUESTS = 8
 A request can be a transaction of 10,000 operations, which takes about 20 ms, or 200 ms on a busy machine. One entry may
 have a hundred such transactions.
 """
-_SMALL_BYTES = 128 * limits.KIB
+_HEARTBEAT_BYTES = 128 * limits.KIB
 """An entry up to this size is applied in one go, because it is no more work than one large transaction."""
 
 
@@ -150,13 +150,13 @@ class Applier:
             return
         stamp_ms, proposals, behind_ms = decode_entry(index, payload)
         hour = self._machine.clock_ms // _HASH_INTERVAL_MS
-        self._machine.begin(index, stamp_ms, behind_ms)
+        self._machine.begin(index, stamp_ms, behind_ms, is_small=len(payload) <= limits.SMALL_ENTRY_BYTES)
         self.is_at_hash_point = self._machine.clock_ms // _HASH_INTERVAL_MS > hour
         self._may_change_rules = limits.RETENTION_KEY in payload
         for proposal in proposals:
             if proposal.requests is None:
                 self._counters.proposals_unreadable_total += 1
-            chunks = _chunks(proposal.requests) if len(payload) > _SMALL_BYTES else (proposal.requests,)
+            chunks = _chunks(proposal.requests) if len(payload) > _HEARTBEAT_BYTES else (proposal.requests,)
             is_origin = proposal.origin == self._node_id
             for number, requests in enumerate(chunks):
                 results = self._machine.apply(requests, continues_proposal=number > 0, is_origin=is_origin)

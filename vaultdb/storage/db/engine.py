@@ -57,7 +57,6 @@ from vaultdb.wire.codec import pack, unpack
 
 _EVERYTHING_END = b"\xff"
 _NO_LIMIT = 1 << 62
-_SLICE_ROWS = 2_000
 _UNREADABLE = re.compile(r"While (pread|reading).*: Input/output error", re.DOTALL)
 """Matches RocksDB's error message for an unreadable disk sector."""
 _CANCELLED = "Shutdown in progress"
@@ -381,7 +380,7 @@ class Engine:
         """Yield all RocksDB (key, value) pairs in [low, high). Nothing may be written meanwhile."""
         is_all = False
         while not is_all:
-            rows, is_all = self.take(low, high, _SLICE_ROWS, limits.MIB)
+            rows, is_all = self.take(low, high, limits.STEP_ROWS, limits.MIB)
             yield from rows
             low = key_after(rows) if rows else high
 

@@ -170,7 +170,15 @@ class _BoundedMachine(StateMachine):
             or (revision is not None and self.revision >= revision)
         )
 
-    def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
+    def begin(
+        self,
+        index: int,
+        stamp_ms: int,
+        behind_ms: int | None = None,
+        *,
+        is_small: bool = False,
+        keep_leases: bool = False,
+    ) -> None:
         _, revision, time_ms = self._until
         offset = self.offset if behind_ms is None else rows.TimeRow(behind_ms, self.time_ms)
         if time_ms is not None and offset is not None and offset.recorded_ms(max(self.clock_ms, stamp_ms)) > time_ms:
@@ -181,10 +189,10 @@ class _BoundedMachine(StateMachine):
             self.period_starts[self.revision + 1] = stamp_ms
         if revision == self.revision + 1:  # an expiry may make two revisions, of which only the first is wanted
             self.write()
-        super().begin(index, stamp_ms, behind_ms, keep_leases=keep_leases)
+        super().begin(index, stamp_ms, behind_ms, is_small=is_small, keep_leases=keep_leases)
         if revision is not None and self.revision > revision:
             self.revert()
-            super().begin(index, stamp_ms, behind_ms, keep_leases=True)
+            super().begin(index, stamp_ms, behind_ms, is_small=is_small, keep_leases=True)
 
     def apply(self, requests: object, *, continues_proposal: bool = False, is_origin: bool = True) -> list[Result]:
         if self._until.revision is None or type(requests) is not list:
