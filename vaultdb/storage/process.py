@@ -111,7 +111,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
         gc.unfreeze()  # the previous StorageProcess is garbage now
         gc.collect()
         installation.swap_in(node, install.name, supervision.heartbeat)
-        logger("storage").info("state installed", name=install.name, index=install.index)
+        logger("storage").info("replaced the database with a snapshot", name=install.name, index=install.index)
     return ExitCode.CLEAN
 
 
@@ -386,9 +386,9 @@ class StorageProcess:
             return
         self._installations_missed += 1
         if self._installations_missed > _INSTALLATIONS_MISSED_MAX:
-            raise CorruptData(f"{self._node.received_dir / install.name} is to be installed, and is never there")
+            raise CorruptData(f"cannot install the snapshot {self._node.received_dir / install.name}: it is missing")
         self._subscribe_at_ns = monotonic_ns() + _RESUBSCRIBE_INTERVAL_NS
-        self._log.warning("a received snapshot is missing, subscribing again", name=install.name)
+        self._log.warning("a received snapshot is missing; asking the consensus process again", name=install.name)
 
     def _resubscribe_after_gap(self, first_index: int, next_index: int) -> None:
         now_ns = monotonic_ns()
@@ -397,7 +397,9 @@ class StorageProcess:
         self._next_resubscribe_ns = now_ns + _RESUBSCRIBE_INTERVAL_NS
         self._subscribe_due = True
         self._counters.gaps_total += 1
-        self._log.warning("gap in the stream of entries, subscribing again", expected=next_index, received=first_index)
+        self._log.warning(
+            "storage missed some log entries; requesting them again", expected=next_index, received=first_index
+        )
 
     # Requests from the api.
 

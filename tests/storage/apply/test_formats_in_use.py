@@ -87,5 +87,5 @@ def test_the_database_refuses_older_programs_from_then_on(tmp_path: Path, monkey
 
 
 def test_an_entry_that_names_no_formats_is_damage() -> None:
-    with pytest.raises(CorruptData, match="entry at index 1 names no formats"):
+    with pytest.raises(CorruptData, match="entry at index 1 contains invalid format versions"):
         applier_on(MemoryStore()).apply(1, [pack([1])])

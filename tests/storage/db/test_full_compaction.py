@@ -112,7 +112,7 @@ def test_the_steps_cover_all_keys_of_all_levels(database: Database) -> None:
 def test_nothing_is_rewritten_without_room_for_it(database: Database) -> None:
     before = sst_files(database.path)
     database.disk.free = RESERVE + limits.MIB
-    assert "no room" in (database.compact() or "")
+    assert "not enough disk space" in (database.compact() or "")
     database.disk.free = RESERVE - 1
     assert "full" in (database.compact() or "")
     assert sst_files(database.path) == before

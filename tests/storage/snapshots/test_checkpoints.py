@@ -164,7 +164,7 @@ def test_several_are_made_one_after_the_other_and_too_many_are_refused(harness: 
     for number in range(checkpoints._REQUESTS_MAX + 1):
         harness.request(f"c{number}", batch=number)
     assert harness.answers == [
-        [ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are waiting to be made already", 0, 0]
+        [ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are already waiting; try again later", 0, 0]
     ]
     harness.turn_until_answered(checkpoints._REQUESTS_MAX + 1)
     assert [answer[2:5] for answer in harness.answers[1:]] == [[number, True, f"c{number}"] for number in range(8)]
@@ -176,7 +176,7 @@ def test_several_are_made_one_after_the_other_and_too_many_are_refused(harness: 
 def test_only_plain_names_are_taken(harness: CheckpointHarness, name: str) -> None:
     harness.request(name)
     assert harness.answers[0][3] is False
-    assert "cannot be the name" in harness.answers[0][4]
+    assert "not a valid checkpoint name" in harness.answers[0][4]
     assert not harness.checkpoints.busy
 
 
@@ -184,7 +184,7 @@ def test_a_name_is_used_once(harness: CheckpointHarness) -> None:
     harness.request("one")
     harness.turn_until_answered()
     harness.request("one", batch=2)
-    assert harness.turn_until_answered(2)[3:5] == [False, "there is a checkpoint of the name one already"]
+    assert harness.turn_until_answered(2)[3:5] == [False, "a checkpoint named one already exists"]
     checkpoint.load(harness.directory / "checkpoints" / "one")
 
 

@@ -222,7 +222,7 @@ def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode
         node.consensus.order(ipc.INSTALL, "s2", RECEIVED_INDEX + 1)
     code, written = node.ended()
     assert code == ExitCode.CORRUPT_DATA, written
-    assert "never there" in written
+    assert "it is missing" in written
 
 
 def test_a_state_that_is_not_what_its_manifest_says_is_noticed(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ def decode_in_use(index: int, payload: bytes) -> Versions | None:
     try:
         return versions.in_use(unpack(payload)[0])
     except (BadRequest, ValueError) as error:
-        raise CorruptData(f"the log entry at index {index} names no formats: {error}") from error
+        raise CorruptData(f"the log entry at index {index} contains invalid format versions: {error}") from error
 
 
 class DecodedEntry(NamedTuple):
@@ -70,7 +70,7 @@ def _fields(index: int, payload: bytes) -> tuple[int, list[object], int | None]:
         is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)
         if isinstance(stamp_ms, int) and 0 <= stamp_ms < 1 << 63 and type(proposals) is list and is_time:
             return stamp_ms, proposals, rest[0] if rest else None
-    raise CorruptData(f"the log entry at index {index} is not a stamp and a list of proposals")
+    raise CorruptData(f"the log entry at index {index} is malformed: expected a timestamp and a list of proposals")
 
 
 def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
@@ -81,4 +81,4 @@ def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
                 return DecodedProposal(origin, instance_id, unpack(packed))
             except BadRequest:
                 return DecodedProposal(origin, instance_id, None)
-    raise CorruptData(f"a proposal in the log entry at index {index} does not name its origin")
+    raise CorruptData(f"the log entry at index {index} contains a malformed proposal")

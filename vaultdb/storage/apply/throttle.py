@@ -69,7 +69,7 @@ class WriteThrottle:
     def _handle_background_failure(self) -> None:
         if self._disk_space.has_free_space():
             self._engine.flush()  # raises the original error
-            raise IoFailed("RocksDB could not write in the background; there is room for it now, so it is opened anew")
+            raise IoFailed("a RocksDB background write failed; the disk has free space, so the database is reopened")
         if not self._has_warned:
             self._has_warned = True
             self._log.error(

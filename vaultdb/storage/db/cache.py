@@ -79,7 +79,7 @@ class ValueCache:
         misses: list[int] = []
         cached = self._reader.lookup(keys, 0, 0, misses)
         if cached is None:
-            raise BrokenInvariant("the cache has no published state, or a second process writes to it")
+            raise BrokenInvariant("the value cache is not initialized, or another process is writing to it")
         self.misses += len(misses)
         self.hits += len(keys) - len(misses)
         return cached[0], misses

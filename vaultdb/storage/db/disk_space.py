@@ -19,7 +19,7 @@ class DiskSpace:
         try:
             return disks.free_bytes(self._directory)
         except OSError as error:
-            raise IoFailed(f"{self._directory} cannot be asked for its free space: {error.strerror}") from error
+            raise IoFailed(f"cannot determine the free disk space of {self._directory}: {error.strerror}") from error
 
     def has_free_space(self) -> bool:
         """Return whether at least `reserve_bytes` are free."""

@@ -124,7 +124,7 @@ class EventHistory:
                 if event[EVENT_REVISION] < first:
                     continue
                 if event[EVENT_REVISION] != first + len(found):
-                    raise CorruptData(f"revision {first + len(found)} is missing in the history row {key.hex()}")
+                    raise CorruptData(f"revision {first + len(found)} is missing from history record {key.hex()}")
                 size_bytes += _size_bytes(event)
                 if size_bytes > bytes_max and found:
                     return found
@@ -136,7 +136,7 @@ class EventHistory:
                     event[EVENT_CHANGES] = _drop_erased(event[EVENT_CHANGES])
                 found.append(event)
         if not found:
-            raise CorruptData(f"revision {first} is missing in the history")
+            raise CorruptData(f"revision {first} is missing from the stored history")
         return found
 
     def erase(self, rows: Iterable[RawRow], purge: PurgeRequest) -> None:
@@ -196,7 +196,7 @@ class EventHistory:
             low = history_key(cached[-1][0] + 1 if cached else self.extent.oldest)  # skips trimmed rows
             found, _ = self._rows.take(low, HISTORY_END, _OLDEST_ROWS_MAX, _OLDEST_BYTES_MAX)
             if not found:
-                raise CorruptData(f"history rows are missing: there should be {self.extent}")
+                raise CorruptData(f"the stored history has fewer than the expected {self.extent.rows} records")
             cached.extend((int.from_bytes(key[len(HISTORY) :], "big"), len(key) + len(packed)) for key, packed in found)
         return cached[position]
 

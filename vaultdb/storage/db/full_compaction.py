@@ -83,14 +83,20 @@ class FullCompaction:
 
     def _run(self, min_index: int) -> Iterator[int]:
         engine = self._engine
-        yield from self._wait(lambda: engine.position().applied_index >= min_index, "the node is behind its log")
+        yield from self._wait(
+            lambda: engine.position().applied_index >= min_index,
+            "the node has not applied the latest writes yet; try again later",
+        )
         pending = set(engine.purges)
         while not pending.isdisjoint(engine.purges):
             self._check_disk()
             yield POLL_NS
         index = engine.position().applied_index
         self._flusher.request_flush(index)
-        yield from self._wait(lambda: self._flusher.flushed_index >= index, "the database was not flushed in time")
+        yield from self._wait(
+            lambda: self._flusher.flushed_index >= index,
+            "timed out while flushing the database to disk; try again later",
+        )
         low = b""
         while low < KEYSPACE_END:
             low, high = yield from self._plan_step(low)
@@ -118,7 +124,7 @@ class FullCompaction:
         if not self._disk_space.has_free_space():
             raise InsufficientStorage("the disk is full; free some space first")
         if self._engine.has_failed_in_background:
-            raise Unavailable("RocksDB could not write its files")
+            raise Unavailable("RocksDB could not write its files; check the disk and the node's log")
 
     def _room_bytes(self) -> int:
         return self._disk_space.free_bytes() - self._disk_space.reserve_bytes
@@ -149,7 +155,7 @@ class FullCompaction:
             output_bytes += sum(len(key) + len(stored) + _ROW_OVERHEAD_BYTES for key, stored in rows)
             yield 0
         raise InsufficientStorage(
-            f"the disk has no room to compact the database: that needs {-(-needed_bytes // limits.MIB)} MiB besides"
+            f"not enough disk space to compact the database: it needs {-(-needed_bytes // limits.MIB)} MiB above"
             f" the reserve, and {max(0, self._room_bytes()) // limits.MIB} MiB are free"
         )
 
@@ -164,4 +170,4 @@ class FullCompaction:
         except IoFailed as error:
             raise Unavailable(str(error)) from error
         if self._engine.has_failed_in_background:  # RocksDB reports a failed compaction in no other way
-            raise Unavailable("RocksDB could not write its files")
+            raise Unavailable("RocksDB could not write its files; check the disk and the node's log")

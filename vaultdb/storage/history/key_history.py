@@ -180,7 +180,7 @@ class KeyHistory:
 
     def _key_complete_since(self, key: bytes) -> int:
         since = self.complete_since(key, key + b"\x00")
-        assert since is not None, "a rule keeps the key"
+        assert since is not None, "the key must be covered by a retention rule"
         return since
 
     def _find(self, key: bytes, revision: int) -> KeyState:

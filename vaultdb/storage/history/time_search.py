@@ -79,7 +79,7 @@ class TimeSearch:
         """Find the last change of the requested keys at or before the requested time. The search starts at the
         preceding revision whose time is stored, which is at most a second earlier.
         """
-        assert self._retained is not None, "the event history has exact times"
+        assert self._retained is not None, "only revisions older than the event history have approximate times"
         self._low, _ = self._retained.time_sample(self._high)
         while not self._engine.retention.index.is_complete:
             yield False
@@ -132,7 +132,7 @@ class TimeSearch:
         if self._retained is not None and revision < self._history_oldest:
             return self._retained.time_sample(revision)[1]
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))
-        assert found is not None, "all revisions from the oldest on are there"
+        assert found is not None, "the event history must not have gaps"
         key, packed = found
         first = int.from_bytes(key[len(HISTORY) :], "big")
         clock_ms: int = unpack(packed)[revision - first][EVENT_CLOCK_MS]

@@ -88,9 +88,9 @@ class CheckpointMaker:
     def submit(self, request: CheckpointRequest) -> None:
         """Queue the request, or refuse it immediately."""
         if len(self._waiting) >= _REQUESTS_MAX:
-            self._refuse(request, f"{_REQUESTS_MAX} checkpoints are waiting to be made already")
+            self._refuse(request, f"{_REQUESTS_MAX} checkpoints are already waiting; try again later")
         elif not is_plain_name(request.name) or "." in request.name:
-            self._refuse(request, f"{request.name[:100]!r} cannot be the name of a checkpoint")
+            self._refuse(request, f"{request.name[:100]!r} is not a valid checkpoint name")
         else:
             self._waiting.append(request)
 
@@ -122,7 +122,7 @@ class CheckpointMaker:
 
     def _begin(self, request: CheckpointRequest) -> None:
         if (self._directory / request.name).exists():
-            self._refuse(request, f"there is a checkpoint of the name {request.name} already")
+            self._refuse(request, f"a checkpoint named {request.name} already exists")
         else:
             self._request_flush(request, flushes=1)
 
@@ -185,7 +185,7 @@ class CheckpointMaker:
             return
         self._created += 1
         self._log.info(
-            "checkpoint made", name=request.name, index=manifest.index, bytes=manifest.total_bytes,
+            "checkpoint created", name=request.name, index=manifest.index, bytes=manifest.total_bytes,
             frozen_us=self._freeze_us,
         )  # fmt: skip
         answer = [True, request.name, manifest.index, manifest.revision]
@@ -193,5 +193,5 @@ class CheckpointMaker:
 
     def _refuse(self, request: CheckpointRequest, message: str) -> None:
         self._failed += 1
-        self._log.warning("checkpoint not made", name=request.name[:100], reason=message)
+        self._log.warning("could not create a checkpoint", name=request.name[:100], reason=message)
         request.reply([ipc.CHECKPOINT_REPLY, request.instance_id, request.batch, False, message, 0, 0])

@@ -45,14 +45,14 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
     received.
     """
     if not is_plain_name(name):
-        raise CorruptData(f"{name[:100]!r} is no name of a received state")
+        raise CorruptData(f"{name[:100]!r} is not a valid snapshot name")
     directory = node.received_dir / name
     try:
         if not directory.exists():
             return False
         manifest = load(directory)
         if manifest.index != index:
-            raise CorruptData(f"{directory} holds the state at index {manifest.index}; it should be {index}")
+            raise CorruptData(f"the snapshot {directory} is at log index {manifest.index}; it should be {index}")
         for file in manifest.files:
             size_bytes = (directory / file.name).stat().st_size
             if size_bytes != file.bytes:
@@ -61,7 +61,7 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
         if not directory.exists():  # it was removed meanwhile, which happens atomically
             return False
         if isinstance(error, FileNotFoundError):
-            raise CorruptData(f"{error.filename} is missing in a received state") from error
+            raise CorruptData(f"{error.filename} is missing from the received snapshot") from error
         if isinstance(error, OSError):
             raise _install_error(error) from error
         raise
@@ -99,7 +99,7 @@ def confirm(database: Path, position: AppliedPosition) -> None:
         manifest = load(database)
         expected = AppliedPosition(manifest.index, manifest.revision, manifest.clock_ms)
         if position != expected:
-            raise CorruptData(f"the installed database {database} stands at {position}; its manifest says {expected}")
+            raise CorruptData(f"the installed database {database} is at {position}, but its manifest says {expected}")
         (database / MANIFEST_NAME).unlink()
         sync_directory(database)
     except OSError as error:
@@ -121,4 +121,4 @@ def _delete(directory: Path, heartbeat: Callable[[], None]) -> None:
 
 
 def _install_error(error: OSError) -> IoFailed:
-    return IoFailed(f"a received state cannot be installed: {error.filename}: {error.strerror}")
+    return IoFailed(f"cannot install the received snapshot: {error.filename}: {error.strerror}")

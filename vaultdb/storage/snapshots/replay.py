@@ -240,8 +240,8 @@ def replay(
             stored_index = copy.position.applied_index
             if not entries.base_index <= stored_index <= entries.last_index:
                 raise CorruptData(
-                    f"the database in {node_dir} stands at index {stored_index}, but its log holds"
-                    f" ({entries.base_index}, {entries.last_index}]: one of them was lost or replaced"
+                    f"the database in {node_dir} is at index {stored_index}, but its log holds"
+                    f" entries {entries.base_index + 1} to {entries.last_index}: one of the two was lost or replaced"
                 )
             on_entries(stored_index - entries.base_index)
             copy.run(_entries_after(entries, stored_index), on_entries)
