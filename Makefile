@@ -56,7 +56,7 @@ release-tools: tools $(foreach name,libraries lowest lowest-client,$(VENV)/$(nam
 	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
 
 # Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
-$(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
+$(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	touch $@
@@ -97,11 +97,11 @@ bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
 docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands and settings
 	$(BIN)/python -m tests.documentation.generate
 
-$(VENV)/run.stamp: requirements.lock
-	@$(PYTHON) environment.py run
+$(VENV)/run.stamp: requirements/run.lock
+	@$(PYTHON) requirements/environment.py run
 
-$(VENV)/dev.stamp: requirements-dev.lock $(VENV)/run.stamp
-	@$(PYTHON) environment.py dev
+$(VENV)/dev.stamp: requirements/dev.lock $(VENV)/run.stamp
+	@$(PYTHON) requirements/environment.py dev
 
 # Builds `vaultdb` and `vaultdb-client`, and a wheel of `vaultdb` with compiled modules. That wheel takes some minutes and
 # a C compiler; VAULTDB_COMPILED=0 omits it.
@@ -116,12 +116,12 @@ deb: ## build a Debian package in dist/
 # Resolves the newest versions that pyproject.toml allows, and for a test the lowest. Needs uv and npm.
 COMPILE = uv pip compile --generate-hashes --universal --no-emit-index-url --no-header --no-annotate
 lock: ## update the lock files of all dependencies
-	$(COMPILE) pyproject.toml --extra archive -o requirements.lock
-	$(COMPILE) pyproject.toml --extra dev -c requirements.lock -o requirements-dev.lock
-	$(COMPILE) --group fuzz -o requirements-fuzz.lock
-	$(COMPILE) --group libraries -o requirements-libraries.lock
-	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements-lowest.lock
-	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements-lowest-client.lock
+	$(COMPILE) pyproject.toml --extra archive -o requirements/run.lock
+	$(COMPILE) pyproject.toml --extra dev -c requirements/run.lock -o requirements/dev.lock
+	$(COMPILE) --group fuzz -o requirements/fuzz.lock
+	$(COMPILE) --group libraries -o requirements/libraries.lock
+	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements/lowest.lock
+	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements/lowest-client.lock
 	npm install --prefix tests/clients/typescript --package-lock-only --omit-lockfile-registry-resolved --ignore-scripts --no-audit
 
 clean: ## delete the virtual environment, builds and caches

@@ -1,7 +1,7 @@
 """Start, watch and stop a VaultDB cluster on this machine: `python launcher.py --help`.
 
-You can start it with any Python, because environment.py switches to one that has the required packages. This file must
-remain valid in Python 2, so that it can report that the interpreter is too old.
+You can start it with Python 3.6 or later, because requirements/environment.py switches to a supported Python that has
+the required packages. This file must remain valid in Python 2, so that it can report that the interpreter is too old.
 """
 
 import os
@@ -13,10 +13,10 @@ if __name__ == "__main__":
         # Exit without a traceback on Ctrl-C during the imports. There is nothing to clean up yet.
         signal.signal(signal.SIGINT, lambda *_: os._exit(130))
     if not sys.platform.startswith("linux"):
-        sys.exit("Error: a VaultDB node needs Linux; on this system, use a container or a virtual machine.")
-    if sys.version_info < (3, 6):  # noqa: UP036  # environment.py tells those that can read it
-        sys.exit("Error: VaultDB needs Python 3.11 or newer, and this is " + sys.version.split()[0])
-    import environment
+        sys.exit("Error: a VaultDB node needs Linux; use the container (docs/operating/containers.md) or WSL.")
+    if sys.version_info < (3, 6):  # noqa: UP036  # Older versions cannot parse environment.py.
+        sys.exit("Error: VaultDB needs Python 3.11 to 3.14, but this is " + sys.version.split()[0])
+    from requirements import environment
 
     environment.enter()
     from pathlib import Path

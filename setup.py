@@ -11,6 +11,7 @@ from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
 COMMIT = runpy.run_path("vaultdb/cli/commit.py")
+CONFIGURATIONS = sorted(Path("config").glob("*.toml"))
 
 
 def stamp(directory: str) -> None:
@@ -22,13 +23,13 @@ def stamp(directory: str) -> None:
 
 class Archive(sdist):
     def make_release_tree(self, base_dir: str, files: list[str]) -> None:
-        super().make_release_tree(base_dir, files)
+        super().make_release_tree(base_dir, [*files, *map(str, CONFIGURATIONS), "packaging/compiled.py"])
         stamp(base_dir)
 
 
 class Build(build_py):
-    """Configurations are copied. Were config/ named as a package, or no `package_dir` given, an editable installation
-    would be found behind vaultdb-client (packaging/client/setup.py).
+    """Copies the configuration files. If config/ were declared as a package, or `package_dir` were omitted,
+    vaultdb-client would take precedence over an editable installation (see packaging/client/setup.py).
     """
 
     def run(self) -> None:
@@ -36,7 +37,7 @@ class Build(build_py):
         if not self.editable_mode:
             place = Path(self.build_lib, "vaultdb", "configurations")
             place.mkdir(parents=True, exist_ok=True)
-            for path in Path("config").glob("*.toml"):
+            for path in CONFIGURATIONS:
                 self.copy_file(str(path), str(place / path.name))
             stamp(self.build_lib)
 

@@ -146,7 +146,7 @@ def run(name: str, options: list[str]) -> int:
 def _restart_in_venv(arguments: list[str]) -> NoReturn:
     """Install the development packages into `.venv`, and replace this process by the same command there."""
     for packages in ("run", "dev"):
-        if status := subprocess.run([sys.executable, _ROOT / "environment.py", packages]).returncode:
+        if status := subprocess.run([sys.executable, _ROOT / "requirements/environment.py", packages]).returncode:
             sys.exit(status)
     python = str(_ROOT / ".venv/bin/python")
     os.execve(python, [python, "-m", "bench", *arguments], os.environ | {_RESTARTED: "1"})

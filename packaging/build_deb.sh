@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the Debian package of this checkout: packaging/build_deb.sh [DIRECTORY], dist/ if none is given.
 #
-# In it is a virtual environment, /opt/vaultdb, with the packages of requirements.lock. It runs with the Python of the
+# In it is a virtual environment, /opt/vaultdb, with the packages of requirements/run.lock. It runs with the Python of the
 # Debian release that this is built on, and is for that release and architecture. Needs python3-venv, and the network
 # for the packages. DEBFULLNAME and DEBEMAIL name the maintainer; by default, it is the author of the last commit.
 set -eu
@@ -28,7 +28,7 @@ mkdir -p "$root" "$work/source" "$output"
     "$work/source")
 "$python" -I "$source/vaultdb/cli/commit.py" >"$work/source/vaultdb/cli/commit.txt"
 "$python" -m venv "$work/tools"
-awk '/^[^ ]/ { wanted = /^setuptools==/ } wanted' "$source/requirements-dev.lock" >"$work/setuptools.txt"
+awk '/^[^ ]/ { wanted = /^setuptools==/ } wanted' "$source/requirements/dev.lock" >"$work/setuptools.txt"
 # shellcheck disable=SC2086  # options
 "$work/tools/bin/pip" $locked -r "$work/setuptools.txt"
 "$work/tools/bin/pip" wheel -qq --no-deps --no-index --no-build-isolation -w "$work" "$work/source"
@@ -36,7 +36,7 @@ awk '/^[^ ]/ { wanted = /^setuptools==/ } wanted' "$source/requirements-dev.lock
 # The environment, which must not know where it was made.
 "$python" -m venv --without-pip "$root$prefix"
 # shellcheck disable=SC2086
-"$work/tools/bin/pip" --python "$root$prefix/bin/python3" $locked -r "$source/requirements.lock"
+"$work/tools/bin/pip" --python "$root$prefix/bin/python3" $locked -r "$source/requirements/run.lock"
 "$work/tools/bin/pip" --python "$root$prefix/bin/python3" install -qq --disable-pip-version-check --no-input \
     --no-compile --no-deps --no-index --find-links "$work" vaultdb
 find "$root$prefix/bin" ! -name 'python*' ! -name vaultdb -type f -delete

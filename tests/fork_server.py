@@ -187,7 +187,7 @@ def _import_programs() -> None:
     for module in pkgutil.walk_packages(commands.__path__, "vaultdb.cli."):
         if not module.name.endswith("__main__"):
             importlib.import_module(module.name)
-    for name in ("vaultdb.supervisor.entry_points", "monitor.server", "environment", "tests.processes"):
+    for name in ("vaultdb.supervisor.entry_points", "monitor.server", "requirements.environment", "tests.processes"):
         importlib.import_module(name)
     gc.freeze()
     gc.enable()

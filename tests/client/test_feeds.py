@@ -281,7 +281,6 @@ def test_a_cancelled_feed_cannot_overwrite_a_later_put(memory_node: MemoryNode) 
     play(memory_node.address, scenario)
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_cannot_use_the_feed(memory_node: MemoryNode) -> None:
     with Client(memory_node.address) as client, ExitStack() as block:
         feed = block.enter_context(client.feed())

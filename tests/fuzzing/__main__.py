@@ -53,7 +53,7 @@ def main() -> int:
     if arguments.replay:
         return replay(TARGETS[names[0]].check, arguments.replay.read_bytes())
     if find_spec("atheris") is None:
-        subprocess.run([sys.executable, ROOT / "environment.py", "fuzz"], check=True)
+        subprocess.run([sys.executable, ROOT / "requirements/environment.py", "fuzz"], check=True)
     jobs = min(arguments.jobs, len(names))
     share_s = arguments.minutes * 60 * jobs / sum(TARGETS[name].weight for name in names)
     with ThreadPoolExecutor(jobs) as threads, contextlib.ExitStack() as ending:

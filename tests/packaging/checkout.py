@@ -35,8 +35,9 @@ class Checkout:
         self.directory = directory
         self.wheels = directory / "wheels"
         self.wheels.mkdir(parents=True)
-        for name in ("launcher.py", "environment.py", "Makefile"):
-            shutil.copy(PROJECT / name, directory)
+        (directory / "requirements").mkdir()
+        for name in ("launcher.py", "requirements/__init__.py", "requirements/environment.py", "Makefile"):
+            shutil.copy(PROJECT / name, directory / name)
         (directory / "vaultdb").mkdir()
         (directory / "vaultdb" / "__init__.py").touch()  # otherwise Python imports the installed vaultdb
         (directory / "vaultdb" / "cli.py").write_text(PROGRAM)
@@ -48,7 +49,7 @@ class Checkout:
         return self.directory / ".venv"
 
     def lock(self, version: str) -> None:
-        """Build a wheel of this version of `needle`, and pin it in requirements.lock."""
+        """Build a wheel of this version of `needle`, and pin it in requirements/run.lock."""
         path = self.wheels / f"needle-{version}-py3-none-any.whl"
         dist_info = f"needle-{version}.dist-info"
         files = {
@@ -61,7 +62,7 @@ class Checkout:
             for name, text in files.items():
                 wheel.writestr(zipfile.ZipInfo(name), text)  # no timestamp, so the hash is reproducible
         digest = hashlib.sha256(path.read_bytes()).hexdigest()
-        (self.directory / "requirements.lock").write_text(f"needle=={version} --hash=sha256:{digest}\n")
+        (self.directory / "requirements/run.lock").write_text(f"needle=={version} --hash=sha256:{digest}\n")
 
     def variables(self, **changes: str) -> dict[str, str]:
         """Return environment variables that make the wheel directory pip's only package source."""

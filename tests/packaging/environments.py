@@ -12,8 +12,7 @@ from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
 SOURCE = (
-    "vaultdb", "monitor", "config", "packaging", "pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE",
-    ".gitattributes",
+    "vaultdb", "monitor", "config", "packaging", "pyproject.toml", "setup.py", "README.md", "LICENSE", ".gitattributes",
 )  # fmt: skip
 """The files and directories from which the packages are built."""
 PIP = [sys.executable, "-m", "pip"]

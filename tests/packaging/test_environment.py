@@ -15,8 +15,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
-import environment
+from requirements import environment
 from tests.packaging.checkout import EXIT_STATUS, PROJECT, Checkout, finish
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
@@ -40,7 +41,7 @@ def _prepared(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
     result, output = checkout.start("status", "--json")
     assert result["prefix"] == str(checkout.environment)
     assert result["config"] == str(checkout.directory / "config" / "local.toml")
-    assert [line.split()[0] for line in output.splitlines()] == ["Making", "Installing"]
+    assert [line.split()[0] for line in output.splitlines()] == ["Creating", "Installing"]
     assert not unfinished.exists()
     return checkout
 
@@ -50,7 +51,7 @@ def prepared(_prepared: Checkout, tmp_path: Path) -> Checkout:
     """A checkout in which the launcher has run before, with a complete environment."""
     checkout = Checkout(tmp_path / "checkout")
     shutil.copytree(_prepared.environment, checkout.environment, symlinks=True)
-    shutil.copy2(_prepared.directory / "requirements.lock", checkout.directory)
+    shutil.copy2(_prepared.directory / "requirements/run.lock", checkout.directory / "requirements")
     return checkout
 
 
@@ -108,12 +109,12 @@ def test_make_and_the_launcher_do_not_repeat_each_others_work(prepared: Checkout
 def test_changed_requirements_are_installed(prepared: Checkout, python: str) -> None:
     """They are installed only once, even if the lock file's modification time is in the future."""
     prepared.lock("2.0")
-    ahead_ns = (prepared.directory / "requirements.lock").stat().st_mtime_ns + 10**13
-    os.utime(prepared.directory / "requirements.lock", ns=(ahead_ns, ahead_ns))
+    ahead_ns = (prepared.directory / "requirements/run.lock").stat().st_mtime_ns + 10**13
+    os.utime(prepared.directory / "requirements/run.lock", ns=(ahead_ns, ahead_ns))
     program = prepared.environment / "bin" / "python" if python == "its own" else sys.executable
     result, output = prepared.start(python=program)
     assert (result["needle"], output.count("\n")) == ("2.0", 1)
-    assert output.startswith("Installing the packages of requirements.lock")
+    assert output.startswith("Installing the packages in requirements/run.lock")
     assert prepared.start(python=program)[1] == ""
 
 
@@ -147,7 +148,7 @@ def is_recreated(checkout: Checkout) -> bool:
     messages = (line for line in launcher.stderr if not line.startswith("Waiting"))
     output = next(messages, "")
     finish(launcher, signal.SIGKILL)
-    return output == f"Making the virtual environment {checkout.environment}.\n"
+    return output.startswith(f"Creating the virtual environment {checkout.environment} with ")
 
 
 @pytest.mark.long
@@ -218,7 +219,7 @@ def no_network() -> Iterator[dict[str, str]]:
 def test_compatible_installed_packages_suffice_offline(
     prepared: Checkout, no_network: dict[str, str], python: str
 ) -> None:
-    """Promise: a changed requirements.lock does not prevent an offline start if the installed packages are suitable.
+    """Promise: a changed lock file does not prevent an offline start if the installed packages are suitable.
     The launcher prints one notice, and updates them once the network is back.
     """
     prepared.lock("2.0")
@@ -244,7 +245,7 @@ def test_ctrl_c_while_packages_are_fetched_changes_nothing(prepared: Checkout, n
     break_off(prepared)
     result, output = prepared.start(**no_network)
     assert result["needle"] == "1.0"
-    assert "Making" not in output
+    assert "Creating" not in output
     result, output = prepared.start()
     assert (result["needle"], output.count("\n")) == ("2.0", 1)
     assert not (prepared.directory / ".venv.unfinished").exists()
@@ -267,19 +268,19 @@ def test_missing_packages_are_listed_when_offline(prepared: Checkout, no_network
 def test_pip_errors_are_reported(prepared: Checkout) -> None:
     """Here, pip rejects a package whose hash differs from the one in the lock file."""
     prepared.lock("2.0")
-    lock = prepared.directory / "requirements.lock"
+    lock = prepared.directory / "requirements/run.lock"
     lock.write_text(lock.read_text().replace("sha256:", "sha256:0")[:-2] + "\n")
     assert "the packages cannot be installed: THESE PACKAGES DO NOT MATCH THE HASHES" in prepared.refuse()
 
 
-def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
+def start_changed(checkout: Checkout, change: str, **variables: str) -> tuple[int, str]:
     """Run the statement `change` and then the launcher in one interpreter. Return the exit status and standard
     error.
     """
     run = "sys.argv = ['launcher.py']; runpy.run_path('launcher.py', run_name='__main__')"
     done = subprocess.run(
         [sys.executable, "-c", f"import runpy, sys; {change}; {run}"],
-        cwd=checkout.directory, env=checkout.variables(), capture_output=True, text=True,
+        cwd=checkout.directory, env=checkout.variables(**variables), capture_output=True, text=True,
     )  # fmt: skip
     return done.returncode, done.stderr
 
@@ -289,16 +290,40 @@ def test_a_python_without_venv_is_reported_with_a_remedy(fresh: Checkout, module
     """Debian ships these modules in a separate package."""
     code, output = start_changed(fresh, f"sys.modules[{module!r}] = None")
     assert (code, output.count("\n")) == (1, 1)
-    assert "cannot make virtual environments: apt install python3-venv" in output
+    assert "cannot create virtual environments; on Debian and Ubuntu, install python3-venv" in output
 
 
-@pytest.mark.parametrize("version", [(3, 10, 13), (2, 7, 18)], ids=["3.10", "2.7"])
-def test_an_old_python_is_reported(fresh: Checkout, version: tuple[int, ...]) -> None:
-    code, output = start_changed(fresh, old(version))
+def test_the_metadata_states_the_supported_versions() -> None:
+    server, client = (
+        SpecifierSet(tomllib.loads((PROJECT / path).read_text())["project"]["requires-python"])
+        for path in ("pyproject.toml", "packaging/client/pyproject.toml")
+    )
+    assert tuple(server.filter(f"3.{minor}" for minor in range(100))) == environment.PYTHON_VERSIONS
+    assert "3.99" in client
+
+
+@pytest.mark.parametrize("version", [(3, 15, 1), (3, 10, 13), (2, 7, 18)], ids=["3.15", "3.10", "2.7"])
+def test_an_unsupported_python_is_refused_before_anything_is_installed(
+    fresh: Checkout, version: tuple[int, ...]
+) -> None:
+    code, output = start_changed(fresh, pretend(version), PATH=str(fresh.directory))
     assert (code, output.count("\n")) == (1, 1)
-    needed = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
-    assert output.startswith(f"Error: VaultDB needs Python {needed} or newer, and ")
+    oldest, *_, newest = environment.PYTHON_VERSIONS
+    assert output.startswith(f"Error: VaultDB needs Python {oldest} to {newest}, but ")
     assert f"is {'.'.join(map(str, version))}" in output
+    assert not list(fresh.directory.glob(".venv*"))
+
+
+@pytest.mark.long
+def test_an_unsupported_python_finds_a_supported_one_on_the_path(fresh: Checkout, tmp_path: Path) -> None:
+    """It skips a program of the same name that fails, as pyenv's shim for an inactive version does."""
+    for directory, program in (("shims", "/bin/false"), ("bin", sys.executable)):
+        (tmp_path / directory).mkdir()
+        (tmp_path / directory / f"python3.{sys.version_info.minor}").symlink_to(program)
+    change = f"{pretend((3, 15, 1))}; sys.executable = '/bin/false'"
+    code, output = start_changed(fresh, change, PATH=f"{tmp_path / 'shims'}:{tmp_path / 'bin'}")
+    assert code == EXIT_STATUS, output
+    assert f" with {os.path.realpath(sys.executable)}.\n" in output
 
 
 @pytest.mark.long
@@ -306,10 +331,10 @@ def test_an_old_python_switches_to_an_existing_environment(prepared: Checkout) -
     """Promise: once the environment exists (see `make run PYTHON=...`), the launcher also works with an old system
     Python.
     """
-    assert start_changed(prepared, old((3, 6, 15))) == (EXIT_STATUS, "")
+    assert start_changed(prepared, pretend((3, 6, 15))) == (EXIT_STATUS, "")
 
 
-def old(version: tuple[int, ...]) -> str:
+def pretend(version: tuple[int, ...]) -> str:
     return f"sys.version_info = {version}; sys.version = '{'.'.join(map(str, version))} (main)'"
 
 
@@ -317,6 +342,6 @@ def test_old_pythons_can_parse_the_version_check() -> None:
     """Python 3.7 is the oldest syntax checked here. launcher.py avoids annotations and f-strings so that Python 2 can
     parse it.
     """
-    ast.parse((PROJECT / "environment.py").read_text(), feature_version=(3, 7))
+    ast.parse((PROJECT / "requirements/environment.py").read_text(), feature_version=(3, 7))
     launcher = ast.walk(ast.parse((PROJECT / "launcher.py").read_text()))
     assert not [node for node in launcher if isinstance(node, ast.FunctionDef | ast.AnnAssign | ast.JoinedStr)]

@@ -30,8 +30,8 @@ installed = pytest.mark.skipif(
 @pytest.mark.parametrize(
     ("project", "extras", "lock"),
     [
-        ("pyproject.toml", ["archive", "xlsx"], "requirements-lowest.lock"),
-        ("packaging/client/pyproject.toml", ["msgpack"], "requirements-lowest-client.lock"),
+        ("pyproject.toml", ["archive", "xlsx"], "requirements/lowest.lock"),
+        ("packaging/client/pyproject.toml", ["msgpack"], "requirements/lowest-client.lock"),
     ],
 )
 def test_the_locked_versions_are_the_lower_bounds(project: str, extras: list[str], lock: str) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-import environment
+from requirements import environment
 from tests.documentation.pages import PROJECT, programs
 
 _PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "vaultdb.testing.plugin")

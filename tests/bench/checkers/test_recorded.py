@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import warnings
 from pathlib import Path
 
 import pytest
@@ -34,9 +33,7 @@ def test_small_histories_with_known_verdicts() -> None:
 
 def test_verdicts_agree_with_porcupine() -> None:
     if not PORCUPINE_DATA or not Path(PORCUPINE_DATA).is_dir():
-        message = "CHECKERS_HISTORIES does not name Porcupine's recorded histories: their verdicts are NOT compared"
-        warnings.warn(message, stacklevel=1)
-        pytest.skip(message)
+        pytest.skip("set CHECKERS_HISTORIES to the directory of Porcupine's test data to compare the verdicts")
     total, wrong = disagreements(Path(PORCUPINE_DATA))
     assert total >= 60, f"{PORCUPINE_DATA} has {total} histories with verdicts"
     assert not wrong

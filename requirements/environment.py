@@ -1,15 +1,15 @@
 """Creates and updates the project's virtual environment, `.venv`, for the Makefile and for launcher.py.
 
-    python environment.py run     installs requirements.lock, and records that in .venv/run.stamp
-    python environment.py dev     installs requirements-dev.lock, for tests and checks (.venv/dev.stamp)
-    python environment.py fuzz    installs requirements-fuzz.lock, for tests/fuzzing (.venv/fuzz.stamp)
+    python requirements/environment.py run     installs run.lock, and records that in .venv/run.stamp
+    python requirements/environment.py dev     installs dev.lock (.venv/dev.stamp)
+    python requirements/environment.py fuzz    installs fuzz.lock (.venv/fuzz.stamp)
 
-The launcher installs the hash-pinned packages if they are missing, and updates them when requirements.lock changes. If
-the machine is offline, it falls back on the installed packages. It recreates a broken `.venv`, but never modifies one
-that is a symbolic link or belongs to another user.
+The launcher installs the hash-pinned packages if they are missing, and updates them when run.lock changes. If the
+machine is offline, it falls back on the installed packages. It recreates a broken `.venv`, but never modifies one that
+is a symbolic link or belongs to another user.
 
 As in make, a stamp is out of date if it is older than its dependencies. This file uses only the standard library, and
-must remain valid in Python 3.6 so that it can report that the interpreter is too old.
+must run in Python 3.6, so that an unsupported interpreter can create the environment with a supported one.
 """
 
 import contextlib
@@ -20,13 +20,13 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
-PYTHON_MIN = (3, 11)
-PROJECT = Path(__file__).resolve().parent
+PYTHON_VERSIONS = ("3.11", "3.12", "3.13", "3.14")
+"""The supported versions, as in pyproject.toml. rocksdict has no wheels for later ones."""
+PROJECT = Path(__file__).resolve().parents[1]
 DIRECTORY = PROJECT / ".venv"
 PYTHON = DIRECTORY / "bin" / "python"
 UNFINISHED = Path(f"{DIRECTORY.resolve()}.unfinished")
@@ -35,9 +35,9 @@ unknown state and is recreated. However, if the file still matches `_fingerprint
 downloading and has changed nothing.
 """
 STAMPS = {
-    "run": (DIRECTORY / "run.stamp", PROJECT / "requirements.lock"),
-    "dev": (DIRECTORY / "dev.stamp", PROJECT / "requirements-dev.lock", DIRECTORY / "run.stamp"),
-    "fuzz": (DIRECTORY / "fuzz.stamp", PROJECT / "requirements-fuzz.lock", DIRECTORY / "dev.stamp"),
+    "run": (DIRECTORY / "run.stamp", PROJECT / "requirements/run.lock"),
+    "dev": (DIRECTORY / "dev.stamp", PROJECT / "requirements/dev.lock", DIRECTORY / "run.stamp"),
+    "fuzz": (DIRECTORY / "fuzz.stamp", PROJECT / "requirements/fuzz.lock", DIRECTORY / "dev.stamp"),
 }
 """The stamp of each part, followed by its dependencies, of which the lock file comes first."""
 
@@ -64,8 +64,10 @@ _SITE_FILES = {
 }
 """The files in site-packages that make the project importable, and let pytest find its fixtures."""
 
-_IS_USABLE = f"import pip, sys; sys.exit(sys.prefix == sys.base_prefix or sys.version_info < {PYTHON_MIN})"
-_PRINT_MISSING = f"import sys; sys.path.insert(0, {str(PROJECT)!r}); import environment; environment.print_missing()"
+_IS_SUPPORTED = f"'%d.%d' % sys.version_info[:2] in {PYTHON_VERSIONS}"
+_IS_USABLE = f"import pip, sys; assert sys.prefix != sys.base_prefix and {_IS_SUPPORTED}"
+_PRINT_IF_SUITABLE = f"import ensurepip, sys, venv; assert {_IS_SUPPORTED}; print(sys.executable)"
+_PRINT_MISSING = f"import runpy; runpy.run_path({os.path.abspath(__file__)!r})['print_missing']()"
 _NO_NETWORK = "connection broken by"
 _REASON = re.compile(r"\[Errno -?\d+\] ([\w ]+)|(timed out)")
 _KEPT = "VAULTDB_KEPT_BY"
@@ -119,7 +121,11 @@ def _exists() -> bool:
 
 def has_packages() -> bool:
     """Return whether this Python meets the requirements in pyproject.toml."""
-    return sys.version_info >= PYTHON_MIN and not _missing()
+    return _is_supported() and not _missing()
+
+
+def _is_supported() -> bool:
+    return f"{sys.version_info[0]}.{sys.version_info[1]}" in PYTHON_VERSIONS
 
 
 def print_missing() -> None:
@@ -175,13 +181,6 @@ def prepare(part: str) -> bool:
     Return False if it was up to date, or if the network is unavailable and the installed packages are sufficient. On
     failure, exit with a one-line error message.
     """
-    if sys.version_info < PYTHON_MIN:
-        if _exists() and not _is_inside():
-            _exec_in_environment()
-        needed = ".".join(map(str, PYTHON_MIN))
-        delete = f"delete {DIRECTORY} and " if _is_inside() else ""
-        found = f"{sys.executable} is {sys.version.split()[0]}"
-        _fail(f"VaultDB needs Python {needed} or newer, and {found}: {delete}start again with a newer one")
     try:
         with _lock():
             is_usable = not _is_incomplete() and _is_usable()
@@ -210,7 +209,7 @@ def _lock() -> "Iterator[None]":
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        _print_progress(f"Waiting for another process that changes {DIRECTORY}.")
+        _print_progress(f"Waiting for another process to finish updating {DIRECTORY}.")
         fcntl.flock(lock, fcntl.LOCK_EX)
     except OSError:  # a file system without locks
         pass
@@ -238,15 +237,32 @@ def _is_usable() -> bool:
 def _create() -> None:
     if DIRECTORY.is_symlink():
         _fail(f"{DIRECTORY} links to a virtual environment that does not work; repair it, or delete the link")
-    if not all(importlib.util.find_spec(module) for module in ("venv", "ensurepip")):
-        _fail(f"{sys.executable} cannot make virtual environments: apt install python3-venv, on Debian and Ubuntu")
-    _print_progress(f"Making the virtual environment {DIRECTORY}.")
-    UNFINISHED.write_text("")
     # This may be the environment's own Python. Resolve the link, so that the environment is not created from itself.
-    made = _run(os.path.realpath(sys.executable), "-m", "venv", "--clear", str(DIRECTORY))
+    python = os.path.realpath(_find_python())
+    _print_progress(f"Creating the virtual environment {DIRECTORY} with {python}.")
+    UNFINISHED.write_text("")
+    made = _run(python, "-m", "venv", "--clear", str(DIRECTORY))
     if made.returncode:
-        _fail(f"the virtual environment cannot be made: {_error_in(made.stdout + made.stderr)}")
+        _fail(f"the virtual environment cannot be created: {_error_in(made.stdout + made.stderr)}")
     UNFINISHED.unlink()
+
+
+def _find_python() -> str:  # noqa: RET503  # `_fail` does not return.
+    """Return this Python if it is supported, or else the newest supported one on the PATH. Exit if there is none."""
+    if _is_supported():
+        if not all(importlib.util.find_spec(module) for module in ("venv", "ensurepip")):
+            _fail(f"{sys.executable} cannot create virtual environments; on Debian and Ubuntu, install python3-venv")
+        return sys.executable
+    for version in (*reversed(PYTHON_VERSIONS), "3"):
+        for directory in os.get_exec_path():  # The first match may not work, like a shim of pyenv.
+            with contextlib.suppress(OSError):
+                probe = _run(os.path.join(directory, f"python{version}"), "-I", "-c", _PRINT_IF_SUITABLE)
+                if probe.returncode == 0:
+                    return probe.stdout.strip()
+    _fail(
+        f"VaultDB needs Python {PYTHON_VERSIONS[0]} to {PYTHON_VERSIONS[-1]}, but {sys.executable} is"
+        f" {sys.version.split()[0]}; install a supported version with its venv module, and add it to the PATH"
+    )
 
 
 def _install(part: str) -> bool:
@@ -256,7 +272,7 @@ def _install(part: str) -> bool:
     packages = STAMPS[part][1]
     missing = _run(str(PYTHON), "-I", "-c", _PRINT_MISSING).stdout.split()
     is_optional = part == "run" and not missing
-    _print_progress(f"Installing the packages of {packages.name}; this may take a minute.")
+    _print_progress(f"Installing the packages in requirements/{packages.name}; this may take a minute.")
     UNFINISHED.write_text(_fingerprint())
     options = ["--quiet", "--disable-pip-version-check", "--no-input", "--require-hashes"]
     if is_optional:
@@ -306,12 +322,15 @@ def _stamp(part: str) -> None:
     """Update the stamp of `part`, so that it is current even if a dependency has a modification time in the future."""
     stamp, *sources = STAMPS[part]
     stamp.touch()
-    newest_ns = max(time.time_ns(), *(source.stat().st_mtime_ns for source in sources))
+    newest_ns = max(path.stat().st_mtime_ns for path in (stamp, *sources))
     os.utime(str(stamp), ns=(newest_ns, newest_ns))
 
 
 def _run(*command: str) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, close_fds=False)
+    pipe = subprocess.PIPE  # Python 3.6 has neither `capture_output` nor `text`.
+    return subprocess.run(
+        command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, errors="replace", close_fds=False
+    )
 
 
 def _error_in(output: str) -> str:

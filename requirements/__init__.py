@@ -1,0 +1,9 @@
+"""The hash-pinned dependencies, which `make lock` updates, and the script that installs them.
+
+run.lock                           what a node needs
+dev.lock                           the tools for tests, checks and benchmarks
+fuzz.lock                          the fuzzer
+libraries.lock                     third-party libraries that are tested against the Redis protocol
+lowest.lock, lowest-client.lock    the lowest versions that the server and the client allow
+environment.py                     creates and updates `.venv`
+"""
