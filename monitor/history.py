@@ -215,8 +215,8 @@ def describe_availability(windows: Sequence[AvailabilityWindow]) -> str:
 def _describe_window(window: AvailabilityWindow) -> str:
     name = {HOUR_MS: "last hour", DAY_MS: "last day"}.get(window.window_ms, "last week")
     if window.accepted is None:
-        return f"{name} not watched"
+        return f"{name} not monitored"
     thousandths = window.accepted_ms * 100_000 // window.watched_ms  # rounded down: 100 % means always
     is_all = window.watched_ms >= window.window_ms * limits.WATCHED_ENOUGH
-    watched = "" if is_all else f" (of {duration(window.watched_ms / 1000)} watched)"
+    watched = "" if is_all else f" (of {duration(window.watched_ms / 1000)} monitored)"
     return f"{name} {thousandths / 1000:g} %{watched}"

@@ -62,7 +62,7 @@ def create_blueprint(collector: Collector, logins: LoginSessions | None) -> Blue
             )
         g.token = _NO_TOKEN if logins is None else await logins.check(session_id())
         if slots.locked():
-            raise Busy(f"{limits.KEY_REQUESTS_MAX} other requests for keys are in progress")
+            raise Busy(f"the monitor is at its limit of {limits.KEY_REQUESTS_MAX} concurrent key requests; try again")
         g.has_slot = await slots.acquire()
 
     @blueprint.teardown_request
@@ -98,7 +98,7 @@ def create_blueprint(collector: Collector, logins: LoginSessions | None) -> Blue
     async def change() -> flask.Response:
         target, condition = _target_of(request.query_string), request.headers.get("If-Match", "")
         if not re.fullmatch(r'"[0-9]+"', condition):
-            raise BadRequest("a change needs If-Match with the revision that was shown")
+            raise BadRequest("changing a key requires an If-Match header with its current revision")
         body = read_body(limits.KEY_VALUE_BYTES_MAX) if request.method == "PUT" else b""
         return _response(await _forward(collector, request.method, target, [("If-Match", condition)], body))
 
@@ -153,7 +153,7 @@ async def _forward(
         except NoAnswer as error:
             last_error = f"{node.address.name}: {error}"
             if method in ("PUT", "DELETE"):
-                raise Unknown(f"the key may have changed or not, because no answer came from {last_error}") from error
+                raise Unknown(f"the outcome of the write is unknown; no response from {last_error}") from error
         finally:
             client.close()
     raise Unavailable(f"no node answers; {last_error}")
@@ -167,7 +167,7 @@ def _parameters(query: bytes, count_max: int) -> list[tuple[str, str]]:
     try:
         return parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=count_max, errors="strict")
     except ValueError as error:
-        raise BadRequest(f"the parameters must be UTF-8, and at most {count_max}") from error
+        raise BadRequest(f"the query string must be valid UTF-8 and have at most {count_max} parameters") from error
 
 
 def _last_numbers_request(query: bytes) -> bytes:
@@ -176,7 +176,7 @@ def _last_numbers_request(query: bytes) -> bytes:
     """
     pairs = _parameters(query, limits.TAPES_MAX)
     if {name for name, _ in pairs} != {"prefix"}:
-        raise BadRequest("the parameter prefix is needed, and no other")
+        raise BadRequest("the parameter `prefix` is required, and no other parameter is allowed")
     return json.dumps({"then": [{"last": prefix} for _, prefix in pairs]}).encode()
 
 
@@ -185,7 +185,7 @@ def _target_of(query: bytes) -> str:
     pairs = _parameters(query, 8)
     keys = [value for name, value in pairs if name == "key"]
     if len(keys) != 1 or not keys[0]:
-        raise BadRequest("the parameter key is needed, once")
+        raise BadRequest("the parameter `key` must be given exactly once, and must not be empty")
     return f"/key/{quote(keys[0], safe='')}?{urlencode([pair for pair in pairs if pair[0] != 'key'])}"
 
 

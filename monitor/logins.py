@@ -37,7 +37,7 @@ class LoginSessions:
         is_accepted = await self._check_token(token)
         if is_accepted is None:
             raise Unavailable(
-                "no node answers, so the token cannot be checked; only the first token (keys/token) works now"
+                "the token cannot be checked because no node responds; try again, or use the root token (keys/token)"
             )
         if not is_accepted:
             raise Forbidden('the nodes rejected this token; it must be valid and have the right "metrics"')

@@ -62,13 +62,13 @@ class StatePersister:
         if last is not None and now_ms - last.at_ms > limits.SAVE_MS:
             away = duration((now_ms - last.at_ms) / 1000)
             collector.add_event(
-                EventDetails(EventKind.MONITOR, EventLevel.INFO, f"The monitor runs again; it did not watch for {away}")
+                EventDetails(EventKind.MONITOR, EventLevel.INFO, f"The monitor restarted after being down for {away}")
             )
         if store.damage:
-            text = "The history of the monitor was damaged; what could be read is still here"
+            text = "The monitor's history was damaged; the readable part was recovered"
             collector.add_event(EventDetails(EventKind.MONITOR, EventLevel.WARNING, text))
         if store.fault:
-            text = f"The monitor forgets charts and events when it ends: {store.fault}"
+            text = f"The monitor cannot save its charts and events: {store.fault}"
             collector.add_event(EventDetails(EventKind.MONITOR, EventLevel.WARNING, text))
 
     def update(self, now_ms: int) -> None:

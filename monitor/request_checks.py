@@ -19,7 +19,7 @@ from vaultdb.errors import BadRequest, Forbidden, TooLarge, shown
 def read_body(bytes_max: int) -> bytes:
     """Return the body. Raises BadRequest if it is longer than `bytes_max`."""
     call = current_call()
-    assert call is not None, "the monitor runs on VaultDB's own server"
+    assert call is not None, "the monitor must run on VaultDB's own HTTP server"
     try:
         return call.read_body(bytes_max)
     except TooLarge as error:
@@ -38,9 +38,9 @@ def json_object() -> dict[str, Any]:
     try:
         found = json.loads(read_body(limits.LOGIN_BYTES_MAX))
     except (ValueError, RecursionError) as error:
-        raise BadRequest("the request is not JSON") from error
+        raise BadRequest("the request body is not valid JSON") from error
     if not isinstance(found, dict):
-        raise BadRequest("the request must be an object")
+        raise BadRequest("the request body must be a JSON object")
     return found
 
 
@@ -56,7 +56,7 @@ def require_same_site(config: Config) -> None:
     if not config.security.tokens and not _is_trusted_host(config, host):
         raise Forbidden(
             f"the host name {shown(host)} is not trusted, because it could belong to another site;"
-            " use an IP address, localhost or a host name of the configuration"
+            " use an IP address, localhost or a host name from the configuration"
         )
 
 

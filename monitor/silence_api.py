@@ -73,7 +73,7 @@ class SilenceApi:
 
     def _change(self, method: str, wanted: Mapping[str, Any], token_name: str) -> None:
         if "node" not in wanted:
-            raise BadRequest('name the "node", or null for all alerts')
+            raise BadRequest('the field "node" is required; set it to a node name, or to null for all alerts')
         if method == "DELETE":
             silenced = [silence.node for silence in self._silences.current]  # the node may have been removed since
             node = str(wanted["node"]) if wanted["node"] in silenced else self._node_name(wanted["node"])
@@ -83,9 +83,9 @@ class SilenceApi:
         node = self._node_name(wanted["node"])
         duration_ms, reason = wanted.get("duration_ms"), wanted.get("reason") or ""
         if type(duration_ms) is not int or not limits.SILENCE_MS_MIN <= duration_ms <= limits.SILENCE_MS_MAX:
-            raise BadRequest("a silence lasts at least a minute and at most 7 days")
+            raise BadRequest("the duration of a silence must be between 1 minute and 7 days")
         if not isinstance(reason, str) or not reason.isprintable() or len(reason) > limits.REASON_CHARACTERS_MAX:
-            raise BadRequest(f"a reason is one line of at most {limits.REASON_CHARACTERS_MAX} characters")
+            raise BadRequest(f"the reason must be a single line of at most {limits.REASON_CHARACTERS_MAX} characters")
         now_ms = wall_ms()
         self._silences.begin(Silence(node, now_ms + duration_ms, reason, token_name), now_ms)
 
@@ -116,7 +116,7 @@ class SilenceApi:
             token = await self._logins.check(session_id())
         elif not (is_bearer and token.strip() and token.isascii() and token.isprintable()):
             # Without a token, the nodes would grant the rights of the monitor's own client certificate.
-            raise Unauthorized("show a token")
+            raise Unauthorized("a token is required; log in, or send it in the header Authorization: Bearer TOKEN")
         if tokens.digest_of(token) == security.root_token_sha256:
             return "root"
         for view in self._collector.nodes:
@@ -125,7 +125,7 @@ class SilenceApi:
                 found = await client.token_info()
             except NoAnswer as error:
                 if error.rejects_token:
-                    raise Unauthorized("the nodes reject this token") from error
+                    raise Unauthorized("the nodes rejected this token; it may have expired or been revoked") from error
                 continue
             finally:
                 client.close()
@@ -134,5 +134,5 @@ class SilenceApi:
                 raise Forbidden(f'this token lacks the right "{right}"{outage}')
             return str(found.get("name"))
         raise Unavailable(
-            "no node answers, so the token cannot be checked; only the first token (keys/token) works now"
+            "the token cannot be checked because no node responds; try again, or use the root token (keys/token)"
         )

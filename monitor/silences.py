@@ -73,7 +73,7 @@ class Silences:
         if silence is None:
             return False
         self._store.drop(KIND, node)
-        self._announce(f"Alerts {silence.subject} are sent again", silence)
+        self._announce(f"Alerts {silence.subject} are no longer silenced", silence)
         return True
 
     def expire(self, now_ms: int) -> None:

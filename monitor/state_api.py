@@ -89,7 +89,7 @@ def create_blueprint(feed: StateFeed, logins: LoginSessions | None) -> Blueprint
     async def history() -> dict[str, Any]:
         """Return the charts of the last `minutes`, up to a week."""
         if not re.fullmatch("[0-9]{1,6}", minutes := request.args.get("minutes", "")):
-            raise BadRequest("minutes must be a number")
+            raise BadRequest("the parameter `minutes` must be a number")
         return history_report(feed.collector, int(minutes), wall_ms())
 
     @blueprint.get("/stream")

@@ -144,7 +144,7 @@ class MonitorStore:
         try:
             self._connection = _connect(self._path)
             is_intact = self._read(self._connection)
-            self.damage = "" if is_intact else "parts of it cannot be read"
+            self.damage = "" if is_intact else "parts of the history file cannot be read"
         except OSError as error:
             self._fail(str(error))
         except sqlite3.Error as error:

@@ -72,7 +72,9 @@ class AlertSender:
                 return
             except queue.Full:
                 with contextlib.suppress(queue.Empty):  # the sender thread has emptied it meanwhile
-                    self._give_up(self._waiting.get_nowait(), f"{limits.ALERTS_QUEUED_MAX} newer ones are waiting")
+                    self._give_up(
+                        self._waiting.get_nowait(), f"the queue is full, with {limits.ALERTS_QUEUED_MAX} newer alerts"
+                    )
 
     def deliver_next(self) -> None:
         """Wait for the next message, and retry it until it is delivered or dropped."""
@@ -134,7 +136,7 @@ class AlertSender:
         try:
             self._send(message)
         except DeliveryFailed as error:
-            self._give_up(message, f"newer ones arrive, and of this one the receiver says: {error}")
+            self._give_up(message, f"the receiver accepts newer alerts, but this one failed: {error}")
         else:
             self._mark_delivered(message)
             if self.receiver.needs_order:
@@ -147,10 +149,10 @@ class AlertSender:
         """Log the messages that are still undelivered at shutdown. The next run of the monitor sends them."""
         for message in (self._current, self._next):
             if message is not None:
-                self._log_lost(message, "the monitor stops")
+                self._log_lost(message, "the monitor is shutting down")
         with contextlib.suppress(queue.Empty):
             while True:
-                self._log_lost(self._waiting.get_nowait(), "the monitor stops")
+                self._log_lost(self._waiting.get_nowait(), "the monitor is shutting down")
 
     def _work(self) -> None:
         while True:

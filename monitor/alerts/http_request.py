@@ -48,7 +48,7 @@ def read_secret(file: str, kind: str) -> str:
     except ConfigInvalid as error:
         raise DeliveryFailed(str(error)) from error
     if not found:
-        raise DeliveryFailed(f"{file} is empty; it should have the {kind}")
+        raise DeliveryFailed(f"{file} is empty; it must contain the {kind}")
     return found
 
 
@@ -95,18 +95,20 @@ def send_request(url: str, content: dict[str, Any] | None = None) -> None:
     except TimeoutError as error:
         raise DeliveryFailed(f"no answer within {_TIMEOUT_S:.0f} s{via}") from error
     except (OSError, UnicodeError) as error:  # UnicodeError means an invalid host name
-        reason = tls.reason(error) if isinstance(error, OSError) else "its host is not a name"
+        reason = tls.reason(error) if isinstance(error, OSError) else "the URL has an invalid host name"
         raise DeliveryFailed(reason[:1].lower() + reason[1:] + via) from error
     except http.client.HTTPException as error:
-        raise DeliveryFailed(f"the answer is not HTTP{via}") from error
+        raise DeliveryFailed(f"the receiver's response is not valid HTTP{via}") from error
     finally:
         connection.close()
     status = response.status
     if 300 <= status < 400:
-        raise DeliveryFailed(f"it redirects (HTTP status {status}), which is not followed{via}", is_final=True)
+        raise DeliveryFailed(
+            f"the receiver returned a redirect (HTTP status {status}), which is not followed{via}", is_final=True
+        )
     if not 200 <= status < 300:
         raise DeliveryFailed(
-            f"it answers with HTTP status {status}{via}",
+            f"the receiver returned HTTP status {status}{via}",
             is_final=status < 500 and status not in _RETRYABLE_STATUSES,
             retry_after_ms=_retry_after_ms(response.headers),
         )

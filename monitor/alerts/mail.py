@@ -46,10 +46,10 @@ class MailReceiver:
         except smtplib.SMTPResponseException as error:
             raise _refusal(error.smtp_code, error.smtp_error) from error
         except UnicodeError as error:
-            raise DeliveryFailed("the host of the mail server is not a name") from error
+            raise DeliveryFailed("monitor.mail.host is not a valid host name") from error
         except OSError as error:
             if _is_timeout(error):
-                raise DeliveryFailed("no answer from the mail server in time") from error
+                raise DeliveryFailed("the connection to the mail server timed out") from error
             if isinstance(error, smtplib.SMTPException):
                 raise DeliveryFailed(str(error)) from error
             raise DeliveryFailed(f"the mail server cannot be reached: {tls.reason(error)}") from error
@@ -144,4 +144,4 @@ def _expect(first_digit: int, code: int, reply: bytes) -> None:
 
 def _refusal(code: int, reply: bytes | str) -> DeliveryFailed:
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-    return DeliveryFailed(f"the mail server answers {code} {' '.join(text.split())}", is_final=code >= 500)
+    return DeliveryFailed(f"the mail server returned {code} {' '.join(text.split())}", is_final=code >= 500)

@@ -12,7 +12,7 @@ import { reads } from "./key_requests.js";
 import { KeysPage } from "./keys_page.js";
 import { MonitorLink } from "./link.js";
 import { LoadPage } from "./load_page.js";
-import { showLogin, startLogin } from "./login.js";
+import { showLogin, showUser, startLogin } from "./login.js";
 import { MembersPage } from "./members_page.js";
 import { NodePage } from "./node_page.js";
 import { NodeTable } from "./nodes.js";
@@ -45,7 +45,7 @@ function receive(report) {
   const oldest = report.at_ms - report.history_ms;
   store.report = report;
   store.incarnation = report.incarnation;
-  byId("logout-button").hidden = !report.has_login;
+  showUser(report.has_login);
   message(byId("exposure"), report.exposure ?? "");
   byId("exposure").hidden = !report.exposure;
   text(byId("silences"), report.silences.map((silence) => silence.sentence).join(". "));

@@ -63,7 +63,7 @@ export class Folders {
     const usage = this.#usage;
     const folders = usage.entries.filter((entry) => entry.folder && entry.name !== undefined);
     this.#table.update(this.#showsAll ? folders : folders.slice(0, FEW));
-    text(this.#total, `${folders.length ? "" : "No folders here · "}${keysOf(usage)} ${usage.keys === 1 ? "key" : "keys"} and ${sizeOf(usage)} in all`);
+    text(this.#total, `${folders.length ? "" : "No folders here · "}${keysOf(usage)} ${usage.keys === 1 ? "key" : "keys"} and ${sizeOf(usage)} in total`);
     text(this.#all, this.#showsAll ? "Show fewer" : `Show ${usage.other.keys ? "the largest" : "all"} ${folders.length}`);
     this.#all.hidden = folders.length <= FEW;
   }

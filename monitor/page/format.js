@@ -62,6 +62,7 @@ export function duration(ms) {
 const clockFormat = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
 const minuteFormat = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
 const dayFormat = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short" });
+const dateFormat = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short", year: "numeric" });
 
 export const clockTime = (ms) => clockFormat.format(ms);
 export const day = (ms) => dayFormat.format(ms);
@@ -73,7 +74,7 @@ export function eventTime(ms, nowMs) {
   return sameDay ? clockTime(ms) : `${dayFormat.format(ms)} ${clockTime(ms)}`;
 }
 
-export const dayAndTime = (ms) => `${dayFormat.format(ms)} ${minuteTime(ms)}`;
+export const dayAndTime = (ms) => `${dateFormat.format(ms)} ${minuteTime(ms)}`;
 
 export const utc = (ms) => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 

@@ -30,7 +30,7 @@ export class KeyHistory {
   constructor(place) {
     this.#place = place;
     this.#table = new Table("History", [
-      ["Revision", (change) => this.#button(change)],
+      ["Revision", (change) => this.#button(change), "number"],
       ["Time", (change) => (change.time ? utc(Date.parse(change.time)) : "unknown")],
       ["Author", (change) => plain(change.by ?? NONE)],
       ["Value", (change) => (change.deleted ? `deleted${change.cause ? ` (${CAUSES[change.cause] ?? change.cause})` : ""}` : preview(change))],
@@ -79,7 +79,7 @@ export class KeyHistory {
     this.#shown = number;
     this.#changes = revision === null ? history.changes : [...this.#changes, ...history.changes];
     this.#next = history.next_revision;
-    this.#table.update(this.#changes, "No change of this key is kept.");
+    this.#table.update(this.#changes, "No history is retained for this key.");
     this.#older.hidden = !history.more;
     this.#compare.hidden = this.#changes.length < 2;
     this.#choices.forEach((choice, index) => {

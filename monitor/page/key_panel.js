@@ -130,7 +130,7 @@ export class KeyPanel {
     text(this.#facts.Size, size(now.bytes.length));
     this.#value.show(now.bytes);
     this.#edit.disabled = textOf(now.bytes)?.includes("\r") ?? true; // a text field would change the line endings
-    this.#edit.title = this.#edit.disabled ? "A text field cannot hold this value as it is." : "";
+    this.#edit.title = this.#edit.disabled ? "This value cannot be edited as text." : "";
   }
 
   #showExpiry() {
@@ -167,7 +167,7 @@ export class KeyPanel {
         return;
       }
       await this.#fetch();
-      show(this.#writeFault, h("p", { "data-fault": true }, `Nothing was done, because the key has changed since revision ${integer(revision)}.`));
+      show(this.#writeFault, h("p", { "data-fault": true }, `Your change was not applied, because the key has changed since revision ${integer(revision)}.`));
       this.#before.replaceChildren(h("h3", {}, "Before"), new ValueView().show(bytes), h("h3", {}, "Now"));
       this.focus();
     }

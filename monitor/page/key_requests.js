@@ -28,11 +28,11 @@ export async function ask(path, parameters, options = {}) {
   try {
     answer = await fetch(`${path}?${new URLSearchParams(parameters)}`, options);
   } catch {
-    throw new Refusal(0, "The monitor does not answer.");
+    throw new Refusal(0, "The monitor is not responding.");
   }
   if (answer.ok) return answer;
   const problem = await answer.json().catch(() => null);
-  throw new Refusal(answer.status, problem?.detail ?? `The answer has the HTTP status ${answer.status}.`, answer.headers.get("vaultdb-node"));
+  throw new Refusal(answer.status, problem?.detail ?? `The request failed with HTTP status ${answer.status}.`, answer.headers.get("vaultdb-node"));
 }
 
 export const askJson = async (path, parameters) => (await ask(path, parameters)).json();

@@ -83,7 +83,9 @@ export class KeysPage {
 
   /** Load everything again, for example after a login. */
   reload() {
-    if (this.#place) this.#load();
+    if (!this.#place) return;
+    this.#place = { ...this.#place }; // errors of earlier requests are now ignored
+    this.#load();
   }
 
   #search() {
@@ -114,6 +116,7 @@ export class KeysPage {
     if (!at) this.#folders.load(prefix);
     if (!place.bytes) this.#showKey(done !== "");
     this.#fill(NO_KEYS);
+    set(this.#state, { "data-fault": null });
     text(this.#state, "Searching …");
     await this.#try(() => this.#fetch({ ...rangeOf(prefix, { start: from }), ...momentOf(at, "at_revision"), limit: ROWS }));
     if (place !== this.#place) return;
@@ -140,13 +143,16 @@ export class KeysPage {
       await action();
     } catch (refusal) {
       if (refusal.status === undefined) throw refusal;
+      const { read } = refusal.status === 403 ? await askJson("/api/key/token", {}).catch(() => ({})) : {};
       if (place !== this.#place) return;
-      set(this.#state, { "data-fault": true });
-      show(this.#state, explain(refusal));
+      const isStartPage = read !== undefined && !place.prefix; // the user has not asked for any forbidden key
+      const hint = read?.length ? "Choose a prefix to browse." : "Your token has no read access to any keys.";
+      set(this.#state, { "data-fault": !isStartPage });
+      show(this.#state, isStartPage ? hint : explain(refusal));
+      this.#showRights(read ?? []);
       this.#fill(NO_KEYS);
       if (refusal.isOutage) for (const part of [this.#folders, this.#tapes]) part.clear();
       this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
-      if (refusal.status === 403) await this.#showRights();
     } finally {
       this.#inFlight -= 1;
     }
@@ -165,7 +171,7 @@ export class KeysPage {
     this.#fill(page);
     if (this.#place.bytes) this.#panel?.showRow(this.#binaryRow);
     const count = page.keys.length;
-    const none = page.more ? "Nothing was found yet; search on with Next." : "There is no such key.";
+    const none = page.more ? "No keys found so far. Click Next to continue the search." : "No keys found.";
     set(this.#state, { "data-fault": null });
     this.#rights.replaceChildren();
     text(this.#state, this.#done + (count ? "" : none));
@@ -221,9 +227,8 @@ export class KeysPage {
     text(this.#stale, node ? `Stale reads: the cluster cannot confirm the latest state. This is the copy on ${node}, which may lack recent writes.` : "");
   }
 
-  /** List the prefixes that the user's token may read, unless it may read all keys. */
-  async #showRights() {
-    const { read = [] } = await askJson("/api/key/token", {}).catch(() => ({}));
+  /** List `read`, the prefixes that the user's token may read. */
+  #showRights(read) {
     const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix, at: this.#place.at }) }, plain(prefix))));
     this.#rights.replaceChildren(...(links.length ? [h("li", {}, "Your token may read:"), ...links] : []));
   }

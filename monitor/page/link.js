@@ -71,7 +71,7 @@ export class MonitorLink {
     this.#fetchedAt = performance.now();
     try {
       const answer = await fetch(this.#url("/api/state"), { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
-      if (answer.status === 401) {
+      if (answer.status === 401 && !this.#stream) { // if there is a stream, the user has logged in meanwhile
         this.#heardAt = performance.now();
         this.#onLocked();
       }

@@ -87,7 +87,7 @@ export class LoadPage {
     let load = NOTHING;
     try {
       load = await askJson("/api/load", {});
-      text(this.#state, `Averages of the last ${integer(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
+      text(this.#state, `Averages over the last ${integer(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
       const missing = Object.keys(load.missing);
       const reasons = [...new Set(Object.values(load.missing))];
       message(this.#fault, reasons.map((reason) => `Not included: ${missing.filter((node) => load.missing[node] === reason).join(", ")} (${reason}).`).join(" "));
@@ -99,10 +99,10 @@ export class LoadPage {
     this.#isRefused = load === NOTHING;
     const ifKnown = (words) => (this.#isRefused ? "Unknown." : words);
     this.#clients.update(top(load.clients, CLIENTS_MAX, (row) => row.requests_per_s), ifKnown("No client is active."));
-    this.#keys.update(top(load.keys, KEYS_MAX), load.hidden_keys ? "" : ifKnown("No key is busy."));
-    this.#prefixes.update(top(load.prefixes, KEYS_MAX), ifKnown("No prefix that you may read is busy."));
-    this.#slow.update(load.slow.slice(0, SLOW_MAX), ifKnown("No request has been slow."));
+    this.#keys.update(top(load.keys, KEYS_MAX), load.hidden_keys ? "" : ifKnown("There are no hot keys."));
+    this.#prefixes.update(top(load.prefixes, KEYS_MAX), ifKnown("There are no hot prefixes that you may read."));
+    this.#slow.update(load.slow.slice(0, SLOW_MAX), ifKnown("There are no slow requests."));
     this.#limits.update(load.limits, ifKnown("No token has a limit. Set one with `vaultdb token limit NAME --writes 100`."));
-    text(this.#hidden, load.hidden_keys ? `Busy keys that you may not read: ${load.hidden_keys}.` : "");
+    text(this.#hidden, load.hidden_keys ? `Hot keys that you may not read: ${load.hidden_keys}.` : "");
   }
 }

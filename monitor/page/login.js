@@ -1,6 +1,9 @@
 // The login dialog, for clusters that require tokens. The token is only sent to the monitor; the page does not store it.
 
 import { byId, text } from "./dom.js";
+import { askJson } from "./key_requests.js";
+
+let needsName = true;
 
 /** Set up the login dialog and the logout button. `onLogin` is called after a successful login. */
 export function startLogin(onLogin) {
@@ -16,7 +19,7 @@ export function startLogin(onLogin) {
       byId("login").close();
       onLogin();
     } catch {
-      text(byId("login-fault"), "The monitor does not answer.");
+      text(byId("login-fault"), "The monitor is not responding.");
     }
   });
   byId("login").addEventListener("cancel", (event) => event.preventDefault()); // the page is empty without a login
@@ -26,8 +29,24 @@ export function startLogin(onLogin) {
   });
 }
 
+/** Show or hide the logout button and the name of the user's token. The name is requested once per login. */
+export async function showUser(isLoggedIn) {
+  byId("logout-button").hidden = byId("user").hidden = !isLoggedIn;
+  if (!isLoggedIn) {
+    needsName = true;
+    text(byId("user"), "");
+  } else if (needsName) {
+    needsName = false;
+    try {
+      text(byId("user"), `Logged in as ${(await askJson("/api/key/token", {})).name}`);
+    } catch (refusal) {
+      needsName = refusal.status !== 403; // the next report tries again
+    }
+  }
+}
+
 export function showLogin() {
-  byId("logout-button").hidden = true;
+  showUser(false);
   if (!byId("login").open) byId("login").showModal();
 }
 

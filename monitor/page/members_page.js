@@ -53,7 +53,7 @@ function backupRows({ backup, archive }, nowMs) {
     backup && ["Newest verified backup", ago(backup.created_ms), [`in ${backup.directory}`, backup.fault].filter(Boolean).join(": ")],
     archive?.restorable_ms && ["Last restorable time", ago(archive.restorable_ms), utc(archive.restorable_ms)],
     archive && ["Archive lag", duration(archive.lag_ms), archive.owner ? `archived by ${archive.owner}` : "no archiver has reported"],
-    archive && ["Last base of the archive", reported(archive.base_ms), archive.timeline && `timeline ${archive.timeline}`],
+    archive && ["Last base backup in the archive", reported(archive.base_ms), archive.timeline && `timeline ${archive.timeline}`],
     archive && ["Last check of the archive", reported(archive.check_ms)],
     archive?.gap_ms && ["Last gap in the archive", ago(archive.gap_ms)],
   ].filter(Boolean);

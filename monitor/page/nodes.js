@@ -8,13 +8,13 @@ const FIGURES = [
   ["Lag", (node) => integer(node.lag), "Entries that the leader has committed and this node has not applied yet", (node) => node.lag > 1000],
   ["Writes/s", (node) => decimal(node.writes_per_s), "Successful writes by the clients of this node"],
   ["Reads/s", (node) => decimal(node.reads_per_s), "Reads requested by the clients of this node"],
-  ["Keys", (node) => keys(node.status ?? {}), "Exact up to 16,384"],
-  ["Data size", (node) => bytes(node.status?.data_bytes), "The files of the database, which include the history"],
-  ["Disk sync", (node) => milliseconds(node.status?.disk.sync_ms), "How long the disk of the log usually takes for a sync", (node) => node.status?.disk.is_slow],
-  ["Disk free", (node) => bytes(node.status?.disk.free_bytes), "On the disk of the data directory", (node) => node.status?.disk.is_full],
-  ["CPU", (node) => percent(node.status?.cpu_percent), "All processes of the node, as a share of one core"],
-  ["Memory", (node) => bytes(node.status?.memory_bytes), "All processes of the node"],
-  ["Revision", (node) => integer(node.status?.revision), "Commands applied that changed something"],
+  ["Keys", (node) => keys(node.status ?? {}), "The number of keys, which is an estimate above 16,384"],
+  ["Data size", (node) => bytes(node.status?.data_bytes), "The size of the database files, including the history"],
+  ["Disk sync", (node) => milliseconds(node.status?.disk.sync_ms), "The typical time to sync the log to disk", (node) => node.status?.disk.is_slow],
+  ["Disk free", (node) => bytes(node.status?.disk.free_bytes), "Free space on the disk that holds the data directory", (node) => node.status?.disk.is_full],
+  ["CPU", (node) => percent(node.status?.cpu_percent), "CPU usage of all the node's processes, as a share of one core"],
+  ["Memory", (node) => bytes(node.status?.memory_bytes), "Memory used by all the node's processes"],
+  ["Revision", (node) => integer(node.status?.revision), "The latest revision that this node has applied"],
 ];
 
 export class NodeTable {

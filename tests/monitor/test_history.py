@@ -55,8 +55,8 @@ def test_unmonitored_time_does_not_count_as_write_availability() -> None:
     watch.see(600_000, accepts=None)
     hour, *_ = watch.history.availability(watch.now_ms)
     assert (hour.watched_ms, hour.accepted) == (1_200_000, 0.5)
-    assert watch.words().startswith("last hour 50 % (of 20m00s watched)")
-    assert describe_availability(ChartHistory(1_000).availability(BEGIN_MS)).endswith("last hour not watched")
+    assert watch.words().startswith("last hour 50 % (of 20m00s monitored)")
+    assert describe_availability(ChartHistory(1_000).availability(BEGIN_MS)).endswith("last hour not monitored")
 
 
 def test_a_hundred_percent_means_no_downtime_at_all() -> None:

@@ -132,7 +132,6 @@ def test_each_value_is_shown_as_it_is(keys_cluster: KeysCluster, watched_page: W
     keys_cluster.client.put("odd/passing", b"1", ttl_s=3600)
     keys_cluster.client.put("odd/" + "x" * 4092, b"long")
     keys_cluster.open(watched_page)
-    watched_page.wait_for_text(".keys-state", "this token may not")
     page.get_by_role("link", name="odd/", exact=True).click()
 
     choose(watched_page, SHOWN)
@@ -169,6 +168,76 @@ def test_each_value_is_shown_as_it_is(keys_cluster: KeysCluster, watched_page: W
     ]
 
 
+def test_a_restricted_user_starts_with_the_readable_prefixes(
+    keys_cluster: KeysCluster, watched_page: WatchedPage
+) -> None:
+    page = watched_page.page
+    keys_cluster.open(watched_page)
+    watched_page.wait_for_text(".keys-state", "Choose a prefix")
+    assert page.locator(".keys-rights a").all_inner_texts() == ["odd/", "orders/"]
+    assert page.locator("#keys-view [data-fault]").count() == 0
+    page.goto(f"{keys_cluster.url}/#/keys?prefix=pages/")
+    watched_page.wait_for_text(".keys-state[data-fault]", "this token")
+
+
+def test_the_page_shows_who_is_logged_in(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page = watched_page.page
+    page.route(re.compile("/api/key/token"), lambda route: route.fulfill(status=503), times=1)
+    keys_cluster.open(watched_page, "?prefix=orders/")
+    watched_page.wait_for_text("#user", "Logged in as desk")
+    with page.expect_event("load"):
+        page.click("#logout-button")
+    keys_cluster.log_in(watched_page, ROOT_TOKEN)
+    watched_page.wait_for_text("#user", "Logged in as root")
+
+
+def test_a_late_refusal_does_not_undo_a_login(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page = watched_page.page
+    page.goto(keys_cluster.url)
+    page.wait_for_selector("#login[open]")
+    login_prompts = """async (logsIn) => {
+        const { MonitorLink } = await import("/link.js");
+        let prompts = 0;
+        const link = new MonitorLink(() => {}, () => (prompts += 1));
+        let poll;
+        window.setInterval = (action) => (poll = action);
+        window.EventSource = class { static CLOSED = 2; readyState = 2; close() {} };
+        window.fetch = async () => ({ status: 401 });
+        performance.now = () => 60000;
+        link.start();
+        poll();
+        if (logsIn) link.reopen();
+        await new Promise((resolve) => setTimeout(resolve));
+        return prompts;
+    }"""
+    assert [page.evaluate(login_prompts, logs_in) for logs_in in (False, True)] == [1, 0]
+
+
+def test_a_long_revision_stays_on_one_line(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page, revision = watched_page.page, 123_000_004_711
+    row = {"key": "orders/4", "value": "buy " * 50, "revision": revision, "time": "2026-01-02T03:04:05Z", "by": "desk"}
+    reply = {"keys": [row], "changes": [row], "purges": [], "more": False, "revision": revision}
+    page.route(re.compile(r"/api/(keys|key/history)\?"), lambda route: route.fulfill(json=reply))
+    keys_cluster.client.put("orders/4", b"buy")
+    page.goto(keys_cluster.url)
+    keys_cluster.log_in(watched_page)
+    watched_page.wait_for_text("#user", "desk")
+    page.goto(f"{keys_cluster.url}/#/keys?prefix=orders/4")
+    choose(watched_page, "orders/4")
+    page.get_by_role("button", name="History").click()
+    fits = """element => {
+        const range = document.createRange();
+        range.selectNodeContents(element);
+        const lines = range.getClientRects();
+        return lines.length === 1 && lines[0].right <= element.closest("th, td").getBoundingClientRect().right;
+    }"""
+    for width in (1440, 360):
+        page.set_viewport_size({"width": width, "height": 800})
+        for selector in (".keys-list td:last-child", ".key-history tbody button"):
+            watched_page.wait_for_text(selector, "123 000 004 711")
+            assert page.locator(selector).evaluate(fits), (selector, width)
+
+
 def test_the_history_shows_when_and_by_whom_a_key_was_purged(
     keys_cluster: KeysCluster, watched_page: WatchedPage
 ) -> None:
@@ -202,7 +271,7 @@ def test_edits_are_conditional_on_the_displayed_revision(keys_cluster: KeysClust
     page.fill("#key-value", "mine")
     client.put("orders/1", b"theirs", ttl_s=3600)
     page.get_by_role("button", name="Save").click()
-    watched_page.wait_for_text(".key-note", "Nothing was done, because the key has changed")
+    watched_page.wait_for_text(".key-note", "Your change was not applied, because the key has changed")
     page.wait_for_selector(".keys-chosen h3 >> text=Now")
     assert page.locator(".key-value").all_inner_texts() == ["old", "theirs"]
     assert client.get("orders/1") == b"theirs"
@@ -219,12 +288,12 @@ def test_edits_are_conditional_on_the_displayed_revision(keys_cluster: KeysClust
     page.get_by_role("button", name="Delete").click()
     client.put("orders/1", b"newer")
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
-    watched_page.wait_for_text(".key-note", "Nothing was done, because the key has changed")
+    watched_page.wait_for_text(".key-note", "Your change was not applied, because the key has changed")
     assert client.get("orders/1") == b"newer"
     page.wait_for_selector(".keys-chosen dialog", state="detached")
     page.get_by_role("button", name="Delete").click()
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
-    watched_page.wait_for_text(".keys-state", "The key was deleted. There is no such key.")
+    watched_page.wait_for_text(".keys-state", "The key was deleted. No keys found.")
     assert client.get("orders/1") is None
 
     client.put("odd/foreign", b"1")

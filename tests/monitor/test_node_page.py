@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 
@@ -39,6 +41,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         watched_page.wait_for_text("#node-view h1", "node3")
         for known in ("310 ms", "61.0 GB", "agrees with the monitor’s", "for 40 days", f"2; last exit: {MARKUP}"):
             watched_page.wait_for_text('[aria-label="Machine"]', known)
+        assert re.search(r"valid until \d+ \w+ \d{4} ", watched_page.text('[aria-label="Machine"]'))
         watched_page.wait_for_text("#node-view .findings", "The disk of node3 takes 310 ms a sync")
         watched_page.wait_for_text('section[aria-label="Links"]', "212 ms\t4.1 %")
         watched_page.wait_for_text(

@@ -64,7 +64,7 @@ def test_charts_and_events_survive_a_restart(runs: MonitorRuns) -> None:
     assert after["samples"][:-1] == before["samples"]
     assert after["events"][: len(before["events"])] == before["events"]
     assert [event["text"] for event in after["events"][len(before["events"]) :]] == [
-        "The monitor runs again; it did not watch for 1m00s"
+        "The monitor restarted after being down for 1m00s"
     ]
     numbers = [event["number"] for event in after["events"]]
     assert numbers == sorted(set(numbers))
@@ -140,7 +140,7 @@ def test_the_history_says_when_it_is_damaged_or_not_kept(runs: MonitorRuns, tmp_
     runs.store.close()
     (tmp_path / "history.sqlite").write_bytes(b"?" * 10_000)
     runs.restart()
-    assert runs.watch(1)[0].startswith("The history of the monitor was damaged")
+    assert runs.watch(1)[0].startswith("The monitor's history was damaged")
 
 
 def test_the_restorable_time_outlasts_all_nodes_and_a_restart(runs: MonitorRuns) -> None:

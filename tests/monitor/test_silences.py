@@ -73,7 +73,7 @@ def test_a_silence_ends_in_time_and_outlives_the_monitor(store: MonitorStore, tm
     assert [one.reason for one in silences.current] == ["new disk"]
     silences.expire(now_ms + HOUR_MS)
     assert silences.current == []
-    assert [event.text for event in silences.pending_events] == ["Alerts about node3 are sent again"]
+    assert [event.text for event in silences.pending_events] == ["Alerts about node3 are no longer silenced"]
     later.close()
 
 
@@ -131,12 +131,16 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
     ("body", "code", "message"),
     [
         ({"node": "node9", "duration_ms": HOUR_MS}, 404, "there is no node 'node9'; the cluster has node0"),
-        ({"node": "node0", "duration_ms": 1}, 400, "a silence lasts at least a minute and at most 7 days"),
-        ({"node": None, "duration_ms": limits.SILENCE_MS_MAX + 1}, 400, "a silence lasts at least a minute"),
-        ({"node": None, "duration_ms": True}, 400, "a silence lasts at least a minute"),
-        ({"node": None, "duration_ms": HOUR_MS, "reason": "a\x1b[2J"}, 400, "a reason is one line"),
-        ({"nodes": "node0", "duration_ms": HOUR_MS}, 400, 'name the "node", or null for all alerts'),
-        ([], 400, "the request must be an object"),
+        ({"node": "node0", "duration_ms": 1}, 400, "the duration of a silence must be between 1 minute and 7 days"),
+        (
+            {"node": None, "duration_ms": limits.SILENCE_MS_MAX + 1},
+            400,
+            "the duration of a silence must be between 1 minute and 7 days",
+        ),
+        ({"node": None, "duration_ms": True}, 400, "the duration of a silence must be between 1 minute and 7 days"),
+        ({"node": None, "duration_ms": HOUR_MS, "reason": "a\x1b[2J"}, 400, "the reason must be a single line"),
+        ({"nodes": "node0", "duration_ms": HOUR_MS}, 400, 'the field "node" is required'),
+        ([], 400, "the request body must be a JSON object"),
     ],
 )
 def test_invalid_requests_are_refused(

@@ -93,7 +93,7 @@ def test_delivery_gives_up_after_a_day(clock: Clock) -> None:
 
 
 def test_a_permanent_refusal_does_not_block_other_messages(clock: Clock) -> None:
-    receiver = FlakyReceiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
+    receiver = FlakyReceiver(DeliveryFailed("the receiver returned HTTP status 404", is_final=True))
     sender = sender_to(receiver, clock)
     sender.enqueue(begun())
     sender.enqueue(ended())
@@ -113,7 +113,7 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 
     def send(message: AlertMessage) -> None:
         if message is bad:
-            raise DeliveryFailed("it answers with HTTP status 500")
+            raise DeliveryFailed("the receiver returned HTTP status 500")
         receiver.taken.append(message)
 
     receiver.send = send  # type: ignore[method-assign]
@@ -188,4 +188,4 @@ def test_the_oldest_messages_are_dropped_when_the_queue_is_full(clock: Clock) ->
     with capture_logs() as lines:
         sender.close()
     assert len(lines) == limits.ALERTS_QUEUED_MAX
-    assert {line["why"] for line in lines} == {"the monitor stops"}
+    assert {line["why"] for line in lines} == {"the monitor is shutting down"}

@@ -75,13 +75,13 @@ def test_the_login_is_encrypted(mail_server: Start, tmp_path: Path, monkeypatch:
 @pytest.mark.parametrize(
     ("replies", "is_final", "reason"),
     [
-        ({"MAIL": "451 later"}, False, "the mail server answers 451 later"),
-        ({"DATA": "554 no"}, True, "the mail server answers 554 no"),
-        ({"RCPT": "450 busy"}, False, "the mail server answers 450 busy"),
-        ({"RCPT": "550 unknown"}, True, "the mail server answers 550 unknown"),
-        ({"RCPT": "552 too many recipients"}, False, "the mail server answers 552"),
-        ({"END": "451 later"}, False, "the mail server answers 451 later"),
-        ({"END": "554 spam", "QUIT": HANG_UP}, True, "the mail server answers 554 spam"),
+        ({"MAIL": "451 later"}, False, "the mail server returned 451 later"),
+        ({"DATA": "554 no"}, True, "the mail server returned 554 no"),
+        ({"RCPT": "450 busy"}, False, "the mail server returned 450 busy"),
+        ({"RCPT": "550 unknown"}, True, "the mail server returned 550 unknown"),
+        ({"RCPT": "552 too many recipients"}, False, "the mail server returned 552"),
+        ({"END": "451 later"}, False, "the mail server returned 451 later"),
+        ({"END": "554 spam", "QUIT": HANG_UP}, True, "the mail server returned 554 spam"),
         ({"END": HANG_UP}, False, "Connection unexpectedly closed"),
     ],
 )

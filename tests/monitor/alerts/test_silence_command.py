@@ -59,7 +59,7 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
         assert run("silence", "node1", "--end").stdout == "No alerts are silenced.\n"
         eventually("it tells of what still holds", lambda: '"node1"' in str(receiver.bodies).replace("'", '"'))
         process.terminate()
-        assert "Alerts about node1 are sent again" in process.communicate()[1]
+        assert "Alerts about node1 are no longer silenced" in process.communicate()[1]
 
 
 @pytest.mark.parametrize(

@@ -70,10 +70,10 @@ def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebRecei
 @pytest.mark.parametrize(
     ("status", "is_final", "reason"),
     [
-        (307, True, "it redirects (HTTP status 307), which is not followed"),
-        (404, True, "it answers with HTTP status 404"),
-        (429, False, "it answers with HTTP status 429"),
-        (503, False, "it answers with HTTP status 503"),
+        (307, True, "the receiver returned a redirect (HTTP status 307), which is not followed"),
+        (404, True, "the receiver returned HTTP status 404"),
+        (429, False, "the receiver returned HTTP status 429"),
+        (503, False, "the receiver returned HTTP status 503"),
     ],
 )
 def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: bool, reason: str) -> None:
