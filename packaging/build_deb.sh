@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the Debian package of this checkout: packaging/build_deb.sh [DIRECTORY], dist/ if none is given.
 #
-# In it is a virtual environment, /opt/vaultdb, with the packages of requirements/run.lock. It runs with the Python of the
+# It contains a virtual environment, /opt/vaultdb, with the packages in requirements/run.lock. It uses the Python of the
 # Debian release that this is built on, and is for that release and architecture. Needs python3-venv, and the network
 # for the packages. DEBFULLNAME and DEBEMAIL name the maintainer; by default, it is the author of the last commit.
 set -eu
@@ -12,7 +12,7 @@ python=/usr/bin/python3
 prefix=/opt/vaultdb
 locked="install -qq --disable-pip-version-check --no-input --no-compile --require-hashes --only-binary :all:"
 
-"$python" -c 'import ensurepip, venv' 2>/dev/null || { echo "Error: apt install python3-venv" >&2; exit 1; }
+"$python" -c 'import ensurepip, venv' 2>/dev/null || { echo "Error: venv is missing; apt install python3-venv" >&2; exit 1; }
 author=$(git -C "$source" log -1 --format='%an <%ae>' 2>/dev/null) || true
 maintainer=${DEBEMAIL:+${DEBFULLNAME:-The VaultDB authors} <$DEBEMAIL>}
 maintainer=${maintainer:-${author:-The VaultDB authors <root@$(hostname)>}}
@@ -23,7 +23,7 @@ umask 022
 root=$work/root
 mkdir -p "$root" "$work/source" "$output"
 
-# The wheel, of a copy, since building leaves files behind; with the setuptools that are locked for developers.
+# Build the wheel with the pinned setuptools. Use a copy of the source, because building leaves files behind.
 (cd "$source" && cp -r --parents vaultdb monitor config packaging/monitoring pyproject.toml setup.py README.md LICENSE \
     "$work/source")
 "$python" -I "$source/vaultdb/cli/commit.py" >"$work/source/vaultdb/cli/commit.txt"
@@ -33,7 +33,7 @@ awk '/^[^ ]/ { wanted = /^setuptools==/ } wanted' "$source/requirements/dev.lock
 "$work/tools/bin/pip" $locked -r "$work/setuptools.txt"
 "$work/tools/bin/pip" wheel -qq --no-deps --no-index --no-build-isolation -w "$work" "$work/source"
 
-# The environment, which must not know where it was made.
+# Create the environment, and remove the build directory's path from it.
 "$python" -m venv --without-pip "$root$prefix"
 # shellcheck disable=SC2086
 "$work/tools/bin/pip" --python "$root$prefix/bin/python3" $locked -r "$source/requirements/run.lock"
@@ -43,7 +43,7 @@ find "$root$prefix/bin" ! -name 'python*' ! -name vaultdb -type f -delete
 sed -i "s|$root||" "$root$prefix/bin/vaultdb" "$root$prefix/pyvenv.cfg"
 "$python" -m compileall -q -s "$root" -p / --invalidation-mode checked-hash "$root$prefix/lib"
 if grep -rlF "$work" "$root"; then
-    echo "Error: these files name the directory that they were built in" >&2
+    echo "Error: the files listed above contain the path of the temporary build directory" >&2
     exit 1
 fi
 

@@ -22,7 +22,7 @@ print(name)' "$output" 2>"$output/build.log" || { cat "$output/build.log" >&2; e
     rm -r "$output/build.log" ./*.egg-info
 }
 
-# Wheels are made of the archives, so these are whole, and nothing that an earlier build left behind comes in.
+# Building wheels from the archives checks that the archives are complete, and excludes files left by earlier builds.
 wheel() {
     "$python" -m pip wheel -qq --disable-pip-version-check --no-index --no-deps --no-build-isolation --no-cache-dir \
         -w "$output" "$output/$1"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Prints what the version of a Debian package has behind the release, such as +20261222.033000: apt installs a package
-# only if its version is another one. It is the time of the commit or, with changes that are not committed, of the build.
+# Prints the suffix of the Debian package's version, such as +20261222.033000, because apt upgrades a package only if
+# its version changes. The suffix is the commit time, or the build time if there are uncommitted changes.
 set -eu
 git="git --git-dir=$(dirname "$0")/../.git --work-tree=$(dirname "$0")/.."
 seconds=$(date +%s)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs Debian packages that are missing: for each argument COMMAND:PACKAGE or FILE:PACKAGE. Without root or apt-get,
-# it names them instead. No service of theirs is started.
+# it lists them instead. It does not start their services.
 missing=
 for tool in "$@"; do
   command -v "${tool%:*}" >/dev/null || test -e "${tool%:*}" || missing="$missing ${tool#*:}"
@@ -16,4 +16,4 @@ if test "$(id -u)" = 0 && command -v apt-get >/dev/null; then
   fi
   apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq $missing >/dev/null && exit 0
 fi
-echo "MISSING, so some will be SKIPPED:$missing (apt install$missing)"
+echo "Some tests or benchmarks will be SKIPPED because packages are missing. As root, run: apt install$missing"

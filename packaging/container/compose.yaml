@@ -1,5 +1,5 @@
-# Five nodes and the monitor in containers of one machine: docker compose -f packaging/container/compose.yaml up
-# They have the configuration of production, whose host names are those of the containers.
+# Five nodes and the monitor in containers on one machine: docker compose -f packaging/container/compose.yaml up
+# They use config/production.toml, whose host names match the containers.
 name: vaultdb
 
 x-container: &container

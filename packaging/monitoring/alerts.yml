@@ -8,7 +8,7 @@ groups:
         for: 30s
         labels: {severity: critical, code: no_quorum}
         annotations:
-          summary: "No node of {{ $labels.job }} answers; clients get no answer either, unless only Prometheus is cut off"
+          summary: "No node of {{ $labels.job }} responds; the cluster is down, or Prometheus cannot reach it"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBNoLeader
@@ -40,7 +40,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: token_ends}
         annotations:
-          summary: "The token {{ $labels.part }} ends within 30 days; programs that use it are refused from then on"
+          summary: "The token {{ $labels.part }} expires within 30 days; replace it in the programs that use it"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-and-revoking-tokens
 
       - alert: VaultDBNoBackup
@@ -48,7 +48,7 @@ groups:
         for: 5m
         labels: {severity: warning, code: no_backup}
         annotations:
-          summary: "{{ $labels.job }} has had no verified backup for too long; if a majority of the disks fails, all writes since the last backup are lost"
+          summary: "{{ $labels.job }} has no recent verified backup; if a majority of the disks fails, all writes since the last backup are lost"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/backup.md#reporting-old-backups
 
       - alert: VaultDBArchiveLag
@@ -64,7 +64,7 @@ groups:
         for: 5m
         labels: {severity: warning, code: archive_base}
         annotations:
-          summary: "The archive of {{ $labels.job }} has had no new base for too long; a restore takes longer"
+          summary: "The archive of {{ $labels.job }} has no recent base backup, so a restore will take longer"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
 
       - alert: VaultDBArchiveCheck
@@ -80,7 +80,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: archive_gap}
         annotations:
-          summary: "The archive of {{ $labels.job }} has a gap; the times in it cannot be restored"
+          summary: "The archive of {{ $labels.job }} has a gap; you cannot restore to a time within the gap"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
 
       - alert: VaultDBReleasesDiffer
@@ -88,7 +88,7 @@ groups:
         for: 1d
         labels: {severity: warning, code: releases_differ}
         annotations:
-          summary: "The nodes of {{ $labels.job }} run different releases; what only the newer one can do fails or is switched off"
+          summary: "The nodes of {{ $labels.job }} run different releases; new features are unavailable until the upgrade is complete"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/upgrading.md
 
   - name: vaultdb-nodes
@@ -98,7 +98,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: node_down}
         annotations:
-          summary: "{{ $labels.instance }} does not answer; its clients have to use another node"
+          summary: "{{ $labels.instance }} is not responding; its clients have to use another node"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#processes
 
       # Without a leader, no node serves, and a node without data waits for its turn.
@@ -110,7 +110,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: not_serving}
         annotations:
-          summary: "{{ $labels.instance }} does not serve; its clients have to use another node"
+          summary: "{{ $labels.instance }} is not serving requests; its clients have to use another node"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#when-a-member-is-healthy
 
       - alert: VaultDBNotAdmitted
@@ -148,14 +148,14 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "The {{ $labels.part }} process of {{ $labels.member }} hangs or has ended"
+          summary: "The {{ $labels.part }} process of {{ $labels.member }} is unresponsive or has exited"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBProcessRestarted
         expr: increase(vaultdb_process_restarts_total[10m]) > 0
         labels: {severity: info, code: process}
         annotations:
-          summary: "The {{ $labels.process }} process of {{ $labels.instance }} was restarted; the log of the node says why"
+          summary: "The {{ $labels.process }} process of {{ $labels.instance }} was restarted; see the node's log for the reason"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBInternalError
@@ -170,7 +170,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.member }} has found wrong addresses; nodes that start with them may not find the others"
+          summary: "{{ $labels.member }} has detected incorrect member addresses; nodes that start with them may not find the others"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/operations.md#addresses
 
   - name: vaultdb-machines
@@ -195,7 +195,7 @@ groups:
         for: 10s
         labels: {severity: warning}
         annotations:
-          summary: "Syncs of the disk of {{ $labels.member }} take much longer than they should; if it leads, every write waits for them"
+          summary: "Disk syncs on {{ $labels.member }} are slow; this delays every write while it is the leader"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBSlowWrites
@@ -203,7 +203,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "One write in a hundred at {{ $labels.member }} takes a second or longer; its clients wait"
+          summary: "The p99 write latency on {{ $labels.member }} is one second or more"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/metrics.md#where-a-write-spends-its-time
 
       - alert: VaultDBBadLink
@@ -211,10 +211,10 @@ groups:
         for: 10s
         labels: {severity: warning}
         annotations:
-          summary: "The link from {{ $labels.member }} to {{ $labels.part }} is slow or loses packets; writes wait for it if one of the two leads"
+          summary: "The link from {{ $labels.member }} to {{ $labels.part }} is slow or loses packets; this can delay writes if either node is the leader"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
-      # A node tells its time at some moment of the scrape, which may take long.
+      # A node reads its clock at some point during the scrape, so allow for the scrape's duration.
       - alert: VaultDBClockOff
         expr: |
           vaultdb_time_seconds - timestamp(vaultdb_time_seconds) - scrape_duration_seconds > 5
@@ -230,7 +230,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.member }} ends within 30 days; clients refuse to connect to it from then on"
+          summary: "The certificate of {{ $labels.member }} expires within 30 days; renew it, or clients will refuse to connect"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-certificates-and-keys
 
       - alert: VaultDBCertificateRefused

@@ -4,7 +4,7 @@
 rule_files: [alerts.yml]
 
 scrape_configs:
-  - job_name: vaultdb # the name of each further cluster's job begins with "vaultdb" too
+  - job_name: vaultdb # use one job per cluster, with a name that begins with "vaultdb"
     scrape_interval: 5s
     scheme: https
     tls_config: {ca_file: ca.crt}

@@ -180,7 +180,7 @@ def test_ports_of_a_member_are_refused(config: Config, cluster: FakeMembers) -> 
 @pytest.mark.parametrize(
     ("name", "wanted", "message"),
     [
-        ("Extra", {}, "name: must be 1 to 32 small letters"),
+        ("Extra", {}, "name: must be 1 to 32 lower-case letters"),
         ("extra", {"http_port": 0}, "http_port: must be greater than"),
     ],
 )

@@ -109,7 +109,7 @@ def test_types_and_bounds_are_strict(tmp_path: Path, line: str, fault: str) -> N
         ),
         ("peer_port = 12000\n", "", "node.0.peer_port: field required"),
         ("id = 0", "id = false", "node.0.id: must be a valid integer (value False)"),
-        ('name = "node0"', 'name = "../up"', "node.0.name: must be 1 to 32 small letters, digits"),
+        ('name = "node0"', 'name = "../up"', "node.0.name: must be 1 to 32 lower-case letters, digits"),
         (
             'host = "127.0.0.1"',
             'host = "http://a"',
@@ -136,13 +136,13 @@ def test_all_faults_are_reported_together(tmp_path: Path) -> None:
     )
     found = faults(tmp_path, text, "api.nothing=1", "broken", environment={"VAULTDB_MONITOR__PORT": "0"})
     expected = [
-        "--set broken: is not section.field=value",
+        "--set broken: must have the form section.field=value",
         "node.0.id: must be a valid integer (value '0')",
         "data_dir: must be a valid string (value 5)",
-        "raft: election_timeout_min_ms 300 is less than three times heartbeat_ms 200",
+        "raft: election_timeout_min_ms 300 must be at least three times heartbeat_ms 200",
         f"storage.cache_bytes: must be greater than or equal to {64 * limits.KIB} (value 1)",
         "api.nothing: unknown field (value 1), from --set api.nothing=1",
-        "supervisor: backoff_max_ms 5000 is below backoff_min_ms 9000",
+        "supervisor: backoff_max_ms 5000 must be at least backoff_min_ms 9000",
         "monitor.port: must be greater than or equal to 1 (value 0), from VAULTDB_MONITOR__PORT",
         "logging: is not a section (value 3)",
         "colour: unknown field (value 'red')",
@@ -155,19 +155,19 @@ def test_all_faults_are_reported_together(tmp_path: Path) -> None:
     [
         ("", "node: at least one [[node]] table is needed"),
         ("node = 3", "node: must be a valid array (value 3)"),
-        ("nodes = 3" + NODE, "nodes: unknown; members are written as [[node]] tables"),
+        ("nodes = 3" + NODE, "nodes: unknown field; define members in [[node]] tables"),
         (NODE + NODE.replace("000\n", "001\n"), "node: id 0 is used twice; name 'node0' is used twice"),
         (NODE + SECOND.replace("12001", "11000"), "node: address '127.0.0.1:11000' is used twice"),
         (NODE.replace("12000", "13000"), "node: address '127.0.0.1:13000' is used twice"),
         (NODE + "[monitor]\nport = 12000", "monitor.port: 12000 is also a port of node0"),
         (
             NODE + "[monitor]\nwrites = true",
-            "monitor.writes: needs tokens = true in [security], or anybody could change keys on the monitor's page",
+            "monitor.writes: needs tokens = true in [security], because otherwise anyone could change keys",
         ),
-        (NODE + "[raft]\nheartbeat_ms = 5", "raft: heartbeat_ms 5 is shorter than tick_ms 10"),
+        (NODE + "[raft]\nheartbeat_ms = 5", "raft: heartbeat_ms 5 must be at least tick_ms 10"),
         (
             NODE + "[raft]\nelection_timeout_max_ms = 300",
-            "raft: election_timeout_max_ms 300 is not above election_timeout_min_ms 300",
+            "raft: election_timeout_max_ms 300 must be greater than election_timeout_min_ms 300",
         ),
     ],
 )
@@ -178,10 +178,10 @@ def test_relations_between_fields(tmp_path: Path, text: str, fault: str) -> None
 @pytest.mark.parametrize(
     ("content", "fault"),
     [
-        (b"a = = b", "is not TOML"),
+        (b"a = = b", "is not valid TOML"),
         (b"a = 1\r\nb = '\xe4'\r\n", "line 2 has a character that is not UTF-8 (0xe4); save the file as UTF-8"),
-        (NODE.encode("utf-16"), "is UTF-16 text, as PowerShell's > writes it; save it as UTF-8 (iconv -f UTF-16"),
-        (NODE.encode("utf-16-le"), "is UTF-16 text"),
+        (NODE.encode("utf-16"), "is encoded as UTF-16; save it as UTF-8, for example with `iconv -f UTF-16"),
+        (NODE.encode("utf-16-le"), "is encoded as UTF-16"),
         (None, "cannot be read"),
     ],
 )
@@ -204,21 +204,21 @@ def test_a_file_is_read_as_editors_on_windows_write_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "hint"),
     [
-        ("name = “single”", '“ is no quote in TOML; write "'),
-        ("name = `single`", '` is no quote in TOML; write "'),
-        ('name =\u00a0"single"', "it has an invisible character, '\\xa0'"),
-        ('name: "single"', "a value is set with =, not with :"),
-        ("pre_vote = True  # “as ever”", "true and false are written in small letters"),
+        ("name = “single”", '“ is not a valid quotation mark in TOML; use "'),
+        ("name = `single`", '` is not a valid quotation mark in TOML; use "'),
+        ('name =\u00a0"single"', "the line contains an invisible character, '\\xa0'"),
+        ('name: "single"', "use = instead of : to set a value"),
+        ("pre_vote = True  # “as ever”", "true and false must be in lower case"),
     ],
 )
 def test_a_syntax_error_is_reported_with_its_line(tmp_path: Path, line: str, hint: str) -> None:
     (fault,) = faults(tmp_path, f"data_dir = 'd'\n{line}\n")
-    assert fault.startswith("is not TOML: ")
+    assert fault.startswith("is not valid TOML: ")
     assert fault.endswith(f"(at line 2, column {fault.partition('column ')[2].partition(')')[0]}): {line}; {hint}")
 
 
 def test_a_file_that_ends_too_soon_has_no_line_to_show(tmp_path: Path) -> None:
-    assert faults(tmp_path, "a = [1,") == ["is not TOML: Invalid value (at end of document)"]
+    assert faults(tmp_path, "a = [1,") == ["is not valid TOML: Invalid value (at end of document)"]
 
 
 def test_hosts_of_every_kind_become_addresses(tmp_path: Path) -> None:
@@ -240,7 +240,9 @@ def test_a_node_may_listen_elsewhere_than_at_its_host(tmp_path: Path) -> None:
     assert faults(tmp_path, NODE + 'listen = "a b"\n') == [
         "listen.node0: must be a host name or an IP address, without a port (value 'a b')"
     ]
-    assert faults(tmp_path, 'listen = "::"\n' + NODE) == ["listen: unknown; it is written in a [[node]] table"]
+    assert faults(tmp_path, 'listen = "::"\n' + NODE) == [
+        "listen: not allowed at the top level; set it in a [[node]] table"
+    ]
 
 
 def test_one_address_in_two_spellings_is_used_twice(tmp_path: Path) -> None:
@@ -272,7 +274,9 @@ def test_overrides_are_typed_like_toml(tmp_path: Path) -> None:
     assert load(tmp_path, NODE, "storage.cache_bytes=1_000_000").storage.cache_bytes == 1_000_000
     assert faults(tmp_path, NODE, 'raft.tick_ms="20"')[0].startswith("raft.tick_ms: must be a valid integer")
     assert faults(tmp_path, NODE, "raft.tick_ms=20\nx = 1")[0].startswith("raft.tick_ms: must be a valid integer")
-    assert faults(tmp_path, NODE, "node.0.id=3") == ["--set node.0.id=3: members are set in the file only"]
+    assert faults(tmp_path, NODE, "node.0.id=3") == [
+        "--set node.0.id=3: members can be set only in the configuration file"
+    ]
     assert faults(tmp_path, NODE, "data_dir.x=3") == ["--set data_dir.x=3: data_dir is not a section"]
 
 
@@ -312,7 +316,7 @@ def test_values_that_are_not_valid_text_are_refused(tmp_path: Path, monkeypatch:
     assert faults(tmp_path, NODE, environment={"VAULTDB_DATA_DIR": path}) == ["VAULTDB_DATA_DIR: is not UTF-8"]
     with pytest.raises(ConfigInvalid, match="data_dir: must be a path in UTF-8"):
         config.load(tmp_path / "test.toml", environment={}, data_dir=path)
-    assert faults(tmp_path, f'data_dir = "a\\u0000b"{NODE}')[0].startswith("data_dir: must have no NUL character")
+    assert faults(tmp_path, f'data_dir = "a\\u0000b"{NODE}')[0].startswith("data_dir: must not contain a NUL character")
     monkeypatch.setattr(tempfile, "tempdir", "/\udcff")
     assert faults(tmp_path, NODE) == ["TMPDIR: must be a path in UTF-8 (value '/\\udcff')"]
 
@@ -359,8 +363,12 @@ def test_a_variable_that_only_resembles_a_kubernetes_one_is_an_error(tmp_path: P
 
 def test_nodes_max_keeps_the_first_nodes(tmp_path: Path) -> None:
     assert [node.id for node in load(tmp_path, NODE + SECOND, nodes_max=1).nodes] == [0]
-    assert faults(tmp_path, NODE + SECOND, nodes_max=3) == ["--nodes 3: the file has 2 nodes"]
-    assert faults(tmp_path, NODE + SECOND, nodes_max=0) == ["--nodes 0: the file has 2 nodes"]
+    assert faults(tmp_path, NODE + SECOND, nodes_max=3) == [
+        "--nodes 3: must be from 1 to 2, the number of nodes in the file"
+    ]
+    assert faults(tmp_path, NODE + SECOND, nodes_max=0) == [
+        "--nodes 0: must be from 1 to 2, the number of nodes in the file"
+    ]
 
 
 def test_a_relative_data_directory_is_resolved_against_the_file(
@@ -420,7 +428,7 @@ def test_key_files_are_relative_to_the_configuration_and_named_after_the_node(tm
 def test_half_of_a_secure_configuration_is_refused(tmp_path: Path) -> None:
     """Otherwise, users could mistake an incomplete configuration for a secure one."""
     assert faults(tmp_path, '[security]\ncert_file = "a"\npeers_file = "b"\nclient_certs = "required"\n' + NODE) == [
-        "security: cert_file and key_file go together; peer_key_file and peers_file go together;"
+        "security: cert_file and key_file must be set together; peer_key_file and peers_file must be set together;"
         " client_certs 'required' needs cert_file and ca_file"
     ]
 
@@ -445,10 +453,16 @@ def test_receivers_of_alerts_are_tables_of_the_monitor(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ("[[monitor.webhook]]", "monitor.webhook.0: url or url_file is needed"),
-        ('[[monitor.webhook]]\nformat = "pagerduty"', 'monitor.webhook.0: format "pagerduty" and key_file go together'),
-        ('[monitor.mail]\nto = ["a@b.c"]', "monitor.mail: to needs sender, the address that the mail comes from"),
-        ('[monitor.mail]\nto = ["a"]', "monitor.mail.to.0: must be a mail address like oncall@example.com (value 'a')"),
+        ("[[monitor.webhook]]", "monitor.webhook.0: url or url_file is required"),
+        (
+            '[[monitor.webhook]]\nformat = "pagerduty"',
+            'monitor.webhook.0: format "pagerduty" and key_file must be set together',
+        ),
+        ('[monitor.mail]\nto = ["a@b.c"]', "monitor.mail: `sender` is required when `to` is set"),
+        (
+            '[monitor.mail]\nto = ["a"]',
+            "monitor.mail.to.0: must be an email address such as oncall@example.com (value 'a')",
+        ),
         (
             '[monitor.heartbeat]\nurl = "ftp://s3cret"',
             "monitor.heartbeat.url: must be a URL like https://example.com/path, in ASCII and without spaces",
@@ -483,8 +497,8 @@ def test_alert_receivers_can_be_set_only_in_the_file(tmp_path: Path) -> None:
     """Promise: someone who can only set environment variables or flags cannot redirect alerts."""
     environment = {"VAULTDB_MONITOR__HEARTBEAT__URL": "https://example.com"}
     assert faults(tmp_path, NODE, 'monitor.mail.to=["a@b.c"]', environment=environment) == [
-        "VAULTDB_MONITOR__HEARTBEAT__URL: receivers of alerts are set in the file only",
-        "--set monitor.mail.to: receivers of alerts are set in the file only",
+        "VAULTDB_MONITOR__HEARTBEAT__URL: alert receivers can be set only in the configuration file",
+        "--set monitor.mail.to: alert receivers can be set only in the configuration file",
     ]
 
 

@@ -104,7 +104,7 @@ def test_a_nodes_environment_variables_are_not_configuration_errors() -> None:
     given = dict(re.findall(r"^#   (\w+)=(.*)$", text, re.MULTILINE))
     given["TMPDIR"] = only("vaultdb.service", "Environment").removeprefix("TMPDIR=")
     loaded = config.load(defaults.PRODUCTION, environment=given)
-    assert loaded.storage.cache_bytes == int(given["VAULTDB_STORAGE__CACHE_BYTES"])
+    assert loaded.api.cache_bytes == int(given["VAULTDB_API__CACHE_BYTES"])
 
 
 def test_the_monitor_can_read_what_nodes_can() -> None:

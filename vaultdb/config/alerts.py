@@ -31,11 +31,11 @@ class WebhookSettings:
     def _is_complete(self) -> Self:
         faults = []
         if self.url and self.url_file:
-            faults.append("url and url_file exclude each other")
+            faults.append("set either url or url_file, not both")
         if (self.format == "pagerduty") != bool(self.key_file):
-            faults.append('format "pagerduty" and key_file go together')
+            faults.append('format "pagerduty" and key_file must be set together')
         if self.format != "pagerduty" and not (self.url or self.url_file):
-            faults.append("url or url_file is needed")
+            faults.append("url or url_file is required")
         return without_faults(self, faults)
 
 
@@ -64,11 +64,11 @@ class MailSettings:
     def _is_complete(self) -> Self:
         faults = []
         if self.to and not self.sender:
-            faults.append("to needs sender, the address that the mail comes from")
+            faults.append("`sender` is required when `to` is set")
         if bool(self.user) != bool(self.password_file):
-            faults.append("user and password_file go together")
+            faults.append("user and password_file must be set together")
         if self.user and self.encryption == "none":
-            faults.append('user needs encryption "starttls" or "tls", or others could read the password')
+            faults.append('encryption must be "starttls" or "tls" when `user` is set, to protect the password')
         return without_faults(self, faults)
 
 
@@ -85,4 +85,4 @@ class HeartbeatSettings:
 
     @model_validator(mode="after")
     def _is_clear(self) -> Self:
-        return without_faults(self, ["url and url_file exclude each other"] if self.url and self.url_file else [])
+        return without_faults(self, ["set either url or url_file, not both"] if self.url and self.url_file else [])

@@ -109,8 +109,8 @@ class Config:
         if self.security.tokens or all(map(hosts.is_loopback, places)):
             return None
         return (
-            "Anybody who reaches the ports of the nodes may read and write every key;"
-            " `vaultdb config init --hosts A,B,C --secure` makes a configuration that ends that."
+            "Anyone who can reach the nodes' ports can read and write every key;"
+            " `vaultdb config init --hosts A,B,C --secure` creates a configuration with TLS and tokens."
         )
 
     @property

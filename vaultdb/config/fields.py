@@ -18,7 +18,7 @@ Bytes = Annotated[int, Field(ge=64 * limits.KIB, le=1 << 44)]
 NAME_PATTERN = r"[a-z0-9][a-z0-9-]{0,31}"
 ARCHIVE_URL_PATTERN = r"((s3|gs|az)://[A-Za-z0-9][A-Za-z0-9._-]*|file://(?=/))(/[^?#]*)?"
 ARCHIVE_FORMS = (
-    "must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; credentials and endpoints go into"
+    "must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; set credentials and endpoints in"
     " the environment"
 )
 MemberId = Annotated[int, Field(ge=0, le=10_000)]
@@ -27,7 +27,7 @@ MemberId = Annotated[int, Field(ge=0, le=10_000)]
 def _name(text: str) -> str:
     if re.fullmatch(NAME_PATTERN, text):
         return text
-    raise _field_error("must be 1 to 32 small letters, digits and hyphens, the first no hyphen")
+    raise _field_error("must be 1 to 32 lower-case letters, digits or hyphens, and must not start with a hyphen")
 
 
 def _host(text: str) -> str:
@@ -40,7 +40,7 @@ def _host(text: str) -> str:
 def _digest(text: str) -> str:
     if re.fullmatch("([0-9a-f]{64})?", text):
         return text
-    raise _field_error("must be the SHA-256 of a token, 64 hexadecimal digits in small letters")
+    raise _field_error("must be the SHA-256 hash of a token, as 64 lower-case hexadecimal digits")
 
 
 def _url(text: str) -> str:
@@ -53,12 +53,12 @@ def _url(text: str) -> str:
 def _mail_address(text: str) -> str:
     if re.fullmatch(r"[!-~]+@[!-~]+", text) and not re.search(r"[<>,;:\"()]", text) and text.count("@") == 1:
         return text
-    raise _field_error("must be a mail address like oncall@example.com")
+    raise _field_error("must be an email address such as oncall@example.com")
 
 
 def _path(text: str) -> str:
     if "\0" in text:
-        raise _field_error("must have no NUL character")
+        raise _field_error("must not contain a NUL character")
     return text
 
 

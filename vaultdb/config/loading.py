@@ -80,14 +80,16 @@ def load(
     tree = _read(Path(path))
     faults: list[str] = []
     if "nodes" in tree:
-        faults.append("nodes: unknown; members are written as [[node]] tables")
+        faults.append("nodes: unknown field; define members in [[node]] tables")
     if "listen" in tree:
-        faults.append("listen: unknown; it is written in a [[node]] table")
+        faults.append("listen: not allowed at the top level; set it in a [[node]] table")
     tree["nodes"] = tree.pop("node", [])
     tree["listen"] = _listen_of(tree["nodes"])
     if nodes_max is not None and isinstance(tree["nodes"], list):
         if not 1 <= nodes_max <= len(tree["nodes"]):
-            faults.append(f"--nodes {nodes_max}: the file has {len(tree['nodes'])} nodes")
+            faults.append(
+                f"--nodes {nodes_max}: must be from 1 to {len(tree['nodes'])}, the number of nodes in the file"
+            )
         else:
             tree["nodes"] = tree["nodes"][:nodes_max]
     origins: dict[str, str] = {}
@@ -120,7 +122,7 @@ def _read(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except tomllib.TOMLDecodeError as error:
-        raise ConfigInvalid(str(path), [f"is not TOML: {error}{_typo_hint(text, str(error))}"]) from error
+        raise ConfigInvalid(str(path), [f"is not valid TOML: {error}{_typo_hint(text, str(error))}"]) from error
     directory = _directory_of(path)
     data_dir = tree.setdefault("data_dir", "data")
     if isinstance(data_dir, str):
@@ -181,8 +183,8 @@ def _text_of(path: Path) -> str:
     encoding = json.detect_encoding(data)
     if not encoding.startswith("utf-8"):
         name = encoding[:6].upper()
-        advice = f"save it as UTF-8 (iconv -f {name} -t UTF-8 does)"
-        raise ConfigInvalid(str(path), [f"is {name} text, as PowerShell's > writes it; {advice}"])
+        advice = f"save it as UTF-8, for example with `iconv -f {name} -t UTF-8`"
+        raise ConfigInvalid(str(path), [f"is encoded as {name}; {advice}"])
     try:
         return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
@@ -192,10 +194,10 @@ def _text_of(path: Path) -> str:
 
 
 _TYPOS = (
-    (re.compile("[\u2018-\u201f\u00ab\u00bb\u2032\u2033`\u00b4]"), '{0} is no quote in TOML; write "'),
-    (re.compile("[^\\S \t\r\n]|[\u200b-\u200f\u2060\ufeff]"), "it has an invisible character, {0!a}"),
-    (re.compile(r"^\s*[\w.-]+\s*:"), "a value is set with =, not with :"),
-    (re.compile(r"=\s*(?i:true|false)\b"), "true and false are written in small letters"),
+    (re.compile("[\u2018-\u201f\u00ab\u00bb\u2032\u2033`\u00b4]"), '{0} is not a valid quotation mark in TOML; use "'),
+    (re.compile("[^\\S \t\r\n]|[\u200b-\u200f\u2060\ufeff]"), "the line contains an invisible character, {0!a}"),
+    (re.compile(r"^\s*[\w.-]+\s*:"), "use = instead of : to set a value"),
+    (re.compile(r"=\s*(?i:true|false)\b"), "true and false must be in lower case"),
 )
 """Common mistakes of people and editors that make a line invalid TOML, each with a hint."""
 
@@ -235,11 +237,11 @@ def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> 
     The text is parsed as a TOML value, unless the field is a string.
     """
     if origin.startswith("--set") and "=" not in origin:
-        return [f"{origin}: is not section.field=value"]
+        return [f"{origin}: must have the form section.field=value"]
     if names[0] in ("node", "nodes", "listen"):
-        return [f"{origin}: members are set in the file only"]
+        return [f"{origin}: members can be set only in the configuration file"]
     if names[0] == "monitor" and names[1:2] in (["webhook"], ["mail"], ["heartbeat"]):
-        return [f"{origin.partition('=')[0]}: receivers of alerts are set in the file only"]
+        return [f"{origin.partition('=')[0]}: alert receivers can be set only in the configuration file"]
     if not _is_unicode(origin + value):
         return [f"{origin}: is not UTF-8"]
     parsed = _value_of(value)
@@ -302,9 +304,7 @@ def _check_across_sections(config: Config) -> list[str]:
         if monitor in {(node.host, port) for port in (node.http_port, node.peer_port, node.native_port)}:
             faults.append(f"monitor.port: {monitor[1]} is also a port of {node.name}")
     if config.monitor.writes and not config.security.tokens:
-        faults.append(
-            "monitor.writes: needs tokens = true in [security], or anybody could change keys on the monitor's page"
-        )
+        faults.append("monitor.writes: needs tokens = true in [security], because otherwise anyone could change keys")
     if not _is_unicode(str(config.runtime_dir)):
         faults.append(f"TMPDIR: must be a path in UTF-8 (value {tempfile.gettempdir()!r})")
     longest = max(len(os.fsencode(config.runtime_dir / node.name / "consensus")) for node in config.nodes)

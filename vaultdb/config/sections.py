@@ -103,20 +103,20 @@ class RaftSettings:
     def _times_fit(self) -> Self:
         faults = []
         if self.heartbeat_ms < self.tick_ms:
-            faults.append(f"heartbeat_ms {self.heartbeat_ms} is shorter than tick_ms {self.tick_ms}")
+            faults.append(f"heartbeat_ms {self.heartbeat_ms} must be at least tick_ms {self.tick_ms}")
         if self.election_timeout_min_ms < 3 * self.heartbeat_ms:
             faults.append(
-                f"election_timeout_min_ms {self.election_timeout_min_ms} is less than three times"
+                f"election_timeout_min_ms {self.election_timeout_min_ms} must be at least three times"
                 f" heartbeat_ms {self.heartbeat_ms}"
             )
         if not 3 * self.tick_ms <= self.lease_promise_ms <= self.election_timeout_min_ms:
             faults.append(
-                f"lease_promise_ms {self.lease_promise_ms} is not between three times tick_ms {self.tick_ms} and"
+                f"lease_promise_ms {self.lease_promise_ms} must be between three times tick_ms {self.tick_ms} and"
                 f" election_timeout_min_ms {self.election_timeout_min_ms}"
             )
         if self.election_timeout_max_ms <= self.election_timeout_min_ms:
             faults.append(
-                f"election_timeout_max_ms {self.election_timeout_max_ms} is not above"
+                f"election_timeout_max_ms {self.election_timeout_max_ms} must be greater than"
                 f" election_timeout_min_ms {self.election_timeout_min_ms}"
             )
         return without_faults(self, faults)
@@ -146,8 +146,8 @@ class LogSettings:
         faults = []
         if self.disk_bytes_max < self.retain_bytes + self.segment_bytes:
             faults.append(
-                f"disk_bytes_max {self.disk_bytes_max} is less than retain_bytes {self.retain_bytes} and"
-                f" segment_bytes {self.segment_bytes} together"
+                f"disk_bytes_max {self.disk_bytes_max} must be at least the sum of retain_bytes {self.retain_bytes} and"
+                f" segment_bytes {self.segment_bytes}"
             )
         return without_faults(self, faults)
 
@@ -167,7 +167,7 @@ class DiskSettings:
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """The value cache size is the sum of this setting and `api.cache_bytes`."""
+    """The base size of the value cache, to which `api.cache_bytes` is added."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
@@ -197,7 +197,9 @@ class ApiSettings:
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """The value cache size is the sum of this setting and `storage.cache_bytes`."""
+    """The memory for the value cache, in addition to its base size of 64 MiB. If it is not set, nodes that are started
+    together share 2% of the machine's memory, and each gets between 64 and 512 MiB.
+    """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
     """The percentage of machine or cgroup memory to divide among nodes started together. Each node's `cache_bytes` is
     raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
@@ -242,7 +244,7 @@ class SupervisorSettings:
     def _times_fit(self) -> Self:
         faults = []
         if self.backoff_max_ms < self.backoff_min_ms:
-            faults.append(f"backoff_max_ms {self.backoff_max_ms} is below backoff_min_ms {self.backoff_min_ms}")
+            faults.append(f"backoff_max_ms {self.backoff_max_ms} must be at least backoff_min_ms {self.backoff_min_ms}")
         return without_faults(self, faults)
 
 
@@ -350,10 +352,10 @@ class SecuritySettings:
     def _files_fit(self) -> Self:
         faults = []
         if self.tokens and not self.root_token_sha256:
-            faults.append("tokens = true needs root_token_sha256, or nobody could make the first token")
+            faults.append("tokens = true needs root_token_sha256, because the root token creates all other tokens")
         for one, other in (("cert_file", "key_file"), ("peer_key_file", "peers_file")):
             if bool(getattr(self, one)) != bool(getattr(self, other)):
-                faults.append(f"{one} and {other} go together")
+                faults.append(f"{one} and {other} must be set together")
         if self.client_certs != "none" and not (self.has_tls and self.ca_file):
             faults.append(f"client_certs {self.client_certs!r} needs cert_file and ca_file")
         return without_faults(self, faults)

@@ -73,7 +73,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: vaultdb, instance: b, code: bad_link, severity: warning, member: b, part: a}
             exp_annotations:
-              summary: The link from b to a is slow or loses packets; writes wait for it if one of the two leads
+              summary: The link from b to a is slow or loses packets; this can delay writes if either node is the leader
               runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
   - name: A cluster without a leader is one alert, not one for each node
