@@ -23,10 +23,13 @@ def hidden_changes(command, elapsed_ms=0):
         node.do(setup, at=1)
     before, index = dict(node.store.data), node.machine.applied_index
     lease = SharedLease(bytearray(4096))
-    if (keys := write_set(as_decoded(["author", [1, command]]))) is None:
+    if (written := write_set(as_decoded(["author", [1, command]]))) is None:
         lease.mark_all(index + 1)
     else:
+        keys, bounds = written
         lease.mark(keys, index + 1)
+        if bounds:
+            lease.mark_range(*bounds, index + 1)
     node.do(command, at=1 + elapsed_ms)
     changed = [key for key in before.keys() | node.store.data.keys() if before.get(key) != node.store.data.get(key)]
     return [key for key in changed if lease.are_current([key], [before.get(key)], index)]
@@ -40,12 +43,18 @@ def test_no_command_changes_a_key_that_the_lease_accepts(command) -> None:
 
 def test_reads_leases_and_sessions_mark_no_keys() -> None:
     commands = [[c.TXN, [FALSE], [[c.GET, b"a"]], []], [c.LEASE_KEEP, 1], [c.SESSION_KEEP, b"S"], [c.PUT, [b"k", b"v"]]]
-    assert write_set([[1, command] for command in commands]) == [b"k"]
+    assert write_set([[1, command] for command in commands]) == ([b"k"], [])
 
 
 def test_appends_mark_no_keys() -> None:
     append = [c.APPEND, b"t/", b"v", 0]
-    assert write_set([[1, append], [2, [c.TXN, [], [append, [c.LAST, b"t/"], [c.PUT, b"k", b"v"]], []]]]) == [b"k"]
+    txn = [c.TXN, [], [append, [c.LAST, b"t/"], [c.PUT, b"k", b"v"]], []]
+    assert write_set([[1, append], [2, txn]]) == ([b"k"], [])
+
+
+@pytest.mark.parametrize("fields", [[], [b"a"], [b"a", 5, 1], ["a", b"b", 1]])
+def test_a_malformed_range_may_change_any_key(fields) -> None:
+    assert write_set([[1, [c.DELETE_RANGE, *fields]]]) is None
 
 
 @pytest.mark.parametrize("requests", [None, 5, [5], [[1]], [[1, []]], [[1, [c.PUT, 5]]], [[1, [c.DELETE, [5]]]]])

@@ -32,8 +32,8 @@ def key_bytes(key: int) -> bytes:
     return b"%d" % key
 
 
-def write_set(command: Swap) -> list[bytes]:
-    return [key_bytes(command[2])]
+def write_set(command: Swap) -> tuple[list[bytes], list[bytes]]:
+    return [key_bytes(command[2])], []
 
 
 @dataclass

@@ -18,6 +18,9 @@ from vaultdb.raft.messages import InstallSnapshot, NodeId
 from vaultdb.wire.lease import SharedLease
 from vaultdb.wire.sockets import PacketCounts
 
+WriteSet = Callable[[object], tuple[list[bytes], list[bytes]] | None]
+"""Returns the keys and the bounds of the ranges that a decoded proposal may change, or None if they are unknown."""
+
 
 class Peers(Protocol):
     """The connections to the other nodes."""
@@ -160,5 +163,4 @@ class DriverInterfaces:
     """The keys for encrypted peer connections, or None without encryption."""
     lease: SharedLease | None = None
     """The shared memory in which the node's lease is published, so that the api can answer reads by itself."""
-    write_set: Callable[[object], list[bytes] | None] = lambda _: None
-    """Returns the keys that a decoded proposal may change, or None if it may change any key."""
+    write_set: WriteSet = lambda _: None

@@ -1,4 +1,4 @@
-"""Lists the keys that the commands of a proposal may change, without executing them.
+"""Lists the keys and ranges that the commands of a proposal may change, without executing them.
 
 A node with a read lease uses this to find out which reads must wait for an entry (wire/lease.py). Two kinds of change
 are left out, because the affected reads wait for every entry anyway: the removal of keys that have a TTL or a lease,
@@ -13,12 +13,13 @@ from vaultdb.kv import effects
 from vaultdb.kv.commands import KIND_FIELD, PUT
 
 
-def write_set(requests: Any) -> list[bytes] | None:
-    """Return the keys that a decoded PROPOSAL (wire/ipc.py) may change, or None if it may change any key.
+def write_set(requests: Any) -> tuple[list[bytes], list[bytes]] | None:
+    """Return what a decoded PROPOSAL (wire/ipc.py) may change: its keys, and the start and end of each range in turn.
 
-    None is also the result for a command that is unknown or malformed.
+    Return None if a command is unknown or malformed, and so may change any key.
     """
     keys: list[bytes] = []
+    bounds: list[bytes] = []
     try:
         for request in requests:
             if type(request) is str:
@@ -31,7 +32,8 @@ def write_set(requests: Any) -> list[bytes] | None:
                 if action.changes and action.target == effects.KEYS:
                     keys += names
                 elif action.changes and action.target == effects.RANGE:
-                    return None
+                    start, end = names
+                    bounds += start, end
     except (LookupError, TypeError, ValueError):
         return None
-    return keys if {*map(type, keys)} <= {bytes} else None
+    return (keys, bounds) if {*map(type, keys + bounds)} <= {bytes} else None

@@ -28,8 +28,10 @@ SHARED_BYTES = 4096
 """The size of the shared memory that holds a node's status values: those at the offsets below, and those of
 wire/applied_table.py.
 """
-LEASE_BYTES = 256 * 1024
-"""The size of the shared memory for the node's lease (wire/lease.py)."""
+LEASE_BYTES = 4 * 1024 * 1024
+"""The size of the shared memory for the node's lease (wire/lease.py). It has room for so many groups of keys that a
+pending write of 5,000 keys delays the reads of only 1 % of the other keys.
+"""
 _STARTS_AT = 48
 """The offset in shared memory of the node's start count, which the supervisor writes. wire/applied_table.py uses the
 bytes before it.

@@ -11,8 +11,10 @@ from tests.consensus.cluster import Cluster, Member
 from tests.consensus.members.test_membership import formed
 from vaultdb import versions
 from vaultdb.consensus.members.administration import TRANSFER
+from vaultdb.kv import commands
 from vaultdb.raft.messages import NOBODY, LeaseConfirmation, LeaseRequest
 from vaultdb.runtime.clock import NS_PER_US
+from vaultdb.wire.codec import pack
 from vaultdb.wire.lease import WANTED_US
 
 VALUE = [(b"v", 1)]
@@ -70,6 +72,14 @@ def test_a_holder_marks_the_keys_of_an_entry_and_learns_of_its_commit_at_once(cl
     assert not holder.lease.are_current([b"k"], VALUE, before)
     assert holder.lease.are_current([b"other"], VALUE, before)
     assert LeaseConfirmation not in holder.sent_types, "the acknowledgement of a fast disk is enough"
+
+
+def test_range_deletions_delay_only_the_keys_in_their_ranges(cluster: Cluster) -> None:
+    leader, holder = cluster.elect(), holder_of(cluster)
+    before = leader.raft.last_index
+    leader.propose(1, payload=pack([[1, commands.delete_range(b"b", b"c")], [2, commands.delete_range(b"d", b"")]]))
+    cluster.step(0)
+    assert [key for key in (b"a", b"b", b"c", b"z") if holder.lease.are_current([key], VALUE, before)] == [b"a", b"c"]
 
 
 def test_writes_do_not_wait_for_the_slow_disk_of_a_holder(cluster: Cluster) -> None:

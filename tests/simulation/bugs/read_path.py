@@ -88,6 +88,16 @@ def a_range_delete_marks_no_keys(patches: Patches) -> None:
 
 
 @path_bug()
+def a_range_does_not_cover_its_start(patches: Patches) -> None:
+    patches.edit(SharedLease, "_is_any_in_pending_range", "start <= key", "start < key")
+
+
+@path_bug()
+def a_range_is_forgotten_when_its_slot_is_reused(patches: Patches) -> None:
+    patches.edit(SharedLease, "mark_range", "words[_FLOOR] =", "_ =")
+
+
+@path_bug()
 def a_value_with_a_deadline_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", _EXPIRES, "any(value[3:])")
 

@@ -76,7 +76,7 @@ class Load:
             (2, [commands.lease_grant(_LEASE_ID, ttl_ms), commands.put(pairs, lease=_LEASE_ID)]),
             (2, [commands.lease_revoke(_LEASE_ID)]),
             (1, [commands.delete(keys[:1])]),
-            (1, [commands.delete_range(keys[0], b"f", limit=2)]),
+            (1, self._range_deletions(keys)),
             (1, [commands.increment(keys[0], 1)]),
             (1, [commands.put([(MIRRORS_KEY, b"1")])]),
             (1, [commands.append(_TAPE, b"1")]),
@@ -85,6 +85,12 @@ class Load:
         ]
         weights, proposals = zip(*choices, strict=True)
         return rng.choices(proposals, weights)[0]
+
+    def _range_deletions(self, keys: list[bytes]) -> list[commands.Command]:
+        """Delete the range that `keys` span. Deletions of an empty range may follow, and even take all slots."""
+        others = (0, 1, lease.RANGES_MAX)[len(keys) - 1]
+        first = commands.delete_range(min(keys), max(keys) + b"\0", limit=2)
+        return [first, *[commands.delete_range(b"x", b"y")] * others]
 
     def _op(self) -> commands.Op:
         key = self._rng.choice(KEYS)

@@ -7,8 +7,9 @@ that they change. A workload without such reads therefore has no extra cost.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
+from vaultdb.consensus.interfaces import WriteSet
 from vaultdb.consensus.log.loop_writer import FAST_NS
 from vaultdb.consensus.members.admission import Admission
 from vaultdb.errors import BadRequest
@@ -18,9 +19,6 @@ from vaultdb.raft.state import Role
 from vaultdb.versions import PEERS_WITH_READ_LEASES
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
-
-WriteSet = Callable[[object], list[bytes] | None]
-"""Returns the keys that a decoded proposal may change, or None if it may change any key."""
 
 
 class LeasePublisher:
@@ -85,10 +83,13 @@ class LeasePublisher:
                 continue
             for _, _, _, proposal in unpack(entry.payload)[1]:
                 try:
-                    keys = self._write_set(unpack(proposal))
+                    written = self._write_set(unpack(proposal))
                 except BadRequest:
                     return False
-                if keys is None:
+                if written is None:
                     return False
+                keys, bounds = written
                 shared.mark(keys, entry.index)
+                for at in range(0, len(bounds), 2):
+                    shared.mark_range(bounds[at], bounds[at + 1], entry.index)
         return True
