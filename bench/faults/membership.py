@@ -174,7 +174,7 @@ class Administrator:
         """
         for _ in range(3):
             reply = self.request(self.active_nodes[0], "POST", "/cluster/leader", {"id": self.id_of(node)})
-            if b"not taken over in time" not in reply.body:
+            if b"leadership transfer timed out" not in reply.body:
                 break
         if reply.status != 200:
             raise Unavailable(f"no transfer to node{node}: {reply.status} {reply.body.decode()}")

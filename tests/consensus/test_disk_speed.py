@@ -46,7 +46,7 @@ def test_a_slow_disk_is_reported_with_the_time_it_became_slow() -> None:
     since_ms = disk.speed.since_ms
     assert since_ms is not None
     assert 0 < since_ms - 5_000_000 - began_ms <= 500
-    assert disk.speed.description == "the disk of node1 takes 300 ms a sync"
+    assert disk.speed.description == "the disk of node1 takes 300 ms per sync"
     disk.run(1_500, 2)
     assert disk.speed.stats() == {"typical_ms": 300, "since_ms": since_ms}
     disk.run(1_500, 2)
@@ -76,7 +76,7 @@ def test_a_hung_write_marks_the_disk_as_slow_immediately() -> None:
     disk.run(1_000, 1)
     disk.run(100, busy_ms=1_200)
     assert disk.speed.is_slow
-    assert disk.speed.description == "the disk of node1 takes 1200 ms a sync"
+    assert disk.speed.description == "the disk of node1 takes 1200 ms per sync"
 
 
 def test_an_idle_log_is_written_until_the_disk_is_known_to_be_quick() -> None:
@@ -123,7 +123,7 @@ def test_leadership_leaves_a_slow_disk_once_and_says_why(cluster: Cluster) -> No
         write(cluster, 10_000)
     assert cluster.leader() is successor
     [handed_over] = [line for line in logs if line["event"] == "handing over leadership"]
-    assert handed_over["why"] == f"the disk of {leader.node.name} takes 300 ms a sync"
+    assert handed_over["why"] == f"the disk of {leader.node.name} takes 300 ms per sync"
     assert leader.driver.status()["sync"]["typical_ms"] == 300
 
 

@@ -98,7 +98,7 @@ def test_a_node_without_leader_contact_reports_what_to_do(cluster: Cluster) -> N
     cluster.run(1600)
     [answer] = stranger.answers_to(1)
     assert answer[3] == "unavailable"
-    assert "no leader sends it any" in answer[4]
+    assert "no leader is replicating to it" in answer[4]
 
 
 def test_a_proposal_lost_with_its_leader_is_sent_to_the_next_one_exactly_once(cluster: Cluster) -> None:
@@ -291,7 +291,7 @@ def test_a_single_node_reports_a_hung_disk(tmp_path: Path) -> None:
     cluster.run(1600)
     [answer] = leader.answers_to(1)
     assert answer[3] == "unavailable"
-    assert answer[4] == "the disk of node0 takes 2000 ms a sync"
+    assert answer[4] == "the disk of node0 takes 2000 ms per sync"
     assert leader.raft.last_index == before
     cluster.close()
 

@@ -83,7 +83,7 @@ def test_a_wrong_address_in_the_leaders_file_is_reported_and_isolates_no_node(
         cluster.until(partial(has_stored, misplaced, LEADER))
         cluster.run(2_000)
         assert roster_of(misplaced).members[MISPLACED].peer_port == 2002
-        message = "the configuration file of node0 has node2 at 127.0.0.1:9; it is reached at 127.0.0.1:2002"
+        message = "the configuration file of node0 lists node2 at 127.0.0.1:9, but its actual address is 127.0.0.1:2002"
         assert status_of(leader)["address_faults"] == [message]
         assert status_of(misplaced)["address_faults"] == []
         logged = events(lines, "a member's address is misconfigured")
@@ -159,7 +159,7 @@ def test_no_membership_change_is_suggested_after_a_majority_was_wiped(tmp_path: 
             member.start()
         cluster.run(5_000)
         for notice in (status_of(member)["notice"] for member in wiped):
-            assert "`rebuild`" not in notice
+            assert "`vaultdb rebuild`" not in notice
             assert "`vaultdb restore`" in notice
         leader.propose(7)
         cluster.until(lambda: bool(leader.answers_to(7)))

@@ -130,7 +130,7 @@ class TestWhenAChangeMayBegin:
         cluster.isolate(0, 1)
         cluster.change(0, remove(4))
         for changes in ([remove(3)], [learner(7)], [], [voter(4)]):
-            with pytest.raises(ChangeRefused, match="the change at index 2 is not committed yet"):
+            with pytest.raises(ChangeRefused, match="change, at log index 2, is not committed yet"):
                 cluster[0].propose_membership(changes, context="new")
         cluster.heal_links()
         for _ in range(5):
@@ -151,7 +151,7 @@ class TestWhenAChangeMayBegin:
             cluster[0].step(AppendResponse(follower, 0, 1, accepted=True, index=3, hint_index=0, hint_term=0))
         assert cluster[0].is_membership_committed
         for joint in (False, True):
-            with pytest.raises(ChangeRefused, match="the membership is joint"):
+            with pytest.raises(ChangeRefused, match=r"a change of voters .* is in progress"):
                 cluster[0].propose_membership([remove(1)], joint=joint)
         cluster.process_readys(0)
         cluster.settle()
@@ -231,7 +231,7 @@ class TestLearners:
         assert cluster.members[3].reads == {7: 2}
 
     def test_a_new_voter_was_a_learner_first(self) -> None:
-        with pytest.raises(ChangeRefused, match="node 3 is no learner; a new voter must have caught up"):
+        with pytest.raises(ChangeRefused, match="node 3 is not a learner; add it as a learner"):
             led(3, nodes=4).change(0, voter(3))
 
     def test_promotion_only_when_caught_up(self) -> None:
@@ -243,7 +243,7 @@ class TestLearners:
         with pytest.raises(ChangeRefused, match="not committed yet"):
             cluster[0].propose_membership([voter(3)])
         cluster.settle(only=lambda message: message.dst != 3)
-        with pytest.raises(ChangeRefused, match="node 3 is not heard"):
+        with pytest.raises(ChangeRefused, match="node 3 is not responding"):
             cluster[0].propose_membership([voter(3)])
         cluster.tick(0, count=3)
         cluster.settle(only=lambda message: not isinstance(message, Append) or message.dst != 3)
@@ -544,7 +544,7 @@ class TestRemoval:
     def test_a_just_removed_node_cannot_be_promoted(self) -> None:
         """Planted bug: the node's old progress makes it look caught up, so a node with an empty log becomes a voter."""
         cluster = self.just_removed()
-        with pytest.raises(ChangeRefused, match="node 3 is no learner"):
+        with pytest.raises(ChangeRefused, match="node 3 is not a learner"):
             cluster[0].propose_membership([voter(3)])
 
     def test_a_new_leader_notifies_a_node_of_its_removal(self) -> None:
@@ -584,7 +584,7 @@ class TestQuorumIsKept:
         for _ in range(8):
             cluster.heartbeat(0)
         for change in (remove(1), learner(1)):
-            with pytest.raises(ChangeRefused, match=r"of the voters \[0, 2\] only \[0\] are heard"):
+            with pytest.raises(ChangeRefused, match=r"of the voters \[0, 2\], only \[0\] are responding"):
                 cluster[0].propose_membership([change])
         cluster.change(0, remove(2))
         cluster.settle()
@@ -602,12 +602,12 @@ class TestQuorumIsKept:
         cluster.crash(2)
         for _ in range(8):
             cluster.heartbeat(0)
-        with pytest.raises(ChangeRefused, match=r"of the voters \[2, 4\] only \[4\] are heard"):
+        with pytest.raises(ChangeRefused, match=r"of the voters \[2, 4\], only \[4\] are responding"):
             cluster[0].propose_membership([remove(0), remove(1), voter(4)])
         cluster.crash(4)
         for _ in range(8):
             cluster.heartbeat(0)
-        with pytest.raises(ChangeRefused, match="node 4 is not heard"):
+        with pytest.raises(ChangeRefused, match="node 4 is not responding"):
             cluster[0].propose_membership([voter(3), voter(4)])
         cluster.change(0, voter(3))
         cluster.settle()
@@ -619,7 +619,7 @@ class TestQuorumIsKept:
         cluster.crash(2)
         for _ in range(8):
             cluster.heartbeat(0)
-        with pytest.raises(ChangeRefused, match=r"of the voters \[1, 2\] only \[1\] are heard"):
+        with pytest.raises(ChangeRefused, match=r"of the voters \[1, 2\], only \[1\] are responding"):
             cluster[0].propose_membership([remove(0)])
 
 
@@ -814,7 +814,7 @@ class TestJoint:
         assert cluster[0].leave_joint() == (1, 3)
         cluster.settle()
         assert cluster[0].membership == Membership((0, 1))
-        with pytest.raises(ChangeRefused, match="not joint"):
+        with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
             cluster[0].leave_joint()
 
     def test_all_members_can_be_replaced(self) -> None:

@@ -706,7 +706,7 @@ class TestOverload:
         cluster.isolate(0)
         cluster.propose(0, b"x" * 60)
         cluster.propose(0, b"x" * 40)
-        with pytest.raises(Busy, match="100 bytes wait for commit; the limit is 100"):
+        with pytest.raises(Busy, match="100 bytes of writes are waiting to be committed, and the limit is 100"):
             cluster.propose(0, b"x")
         assert cluster[0].last_index == 3
         cluster.heal_links()
@@ -851,5 +851,5 @@ def test_two_leaders_in_a_term_are_a_broken_invariant() -> None:
 def test_a_leader_that_lacks_a_committed_entry_is_a_broken_invariant() -> None:
     cluster = Cluster()
     cluster[0].step(Append(1, 0, 1, 0, 0, 2, entries(1, 1, 1)))
-    with pytest.raises(BrokenInvariant, match="has term 2 at 2, where term 1 is committed"):
+    with pytest.raises(BrokenInvariant, match="term 2 for index 2, where an entry of term 1 is already"):
         cluster[0].step(Append(2, 0, 2, 0, 0, 0, entries(1, 1, 2)))

@@ -72,12 +72,12 @@ class TestMerge:
     def test_committed_entries_are_never_truncated(self) -> None:
         log = log_with(1, 1, 2)
         log.commit_to(2)
-        with pytest.raises(BrokenInvariant, match="truncation to 1, below the commit index 2"):
+        with pytest.raises(BrokenInvariant, match="to index 1, which is below the commit index 2"):
             log.merge(entries(2, 3))
         assert terms(log) == [1, 1, 2]
 
     def test_a_gap_is_refused(self) -> None:
-        with pytest.raises(BrokenInvariant, match="entry 5 appended to a log that ends at 3"):
+        with pytest.raises(BrokenInvariant, match="append entry 5 to a log that ends at index 3"):
             log_with(1, 1, 2).merge(entries(5, 3))
 
 
@@ -200,7 +200,7 @@ class TestMemory:
     def test_wrong_entries_from_the_log_reader_are_detected(self) -> None:
         log, disk = restored(1, 1, 1)
         disk.durable[0:2] = entries(2, 1, 1)
-        with pytest.raises(BrokenInvariant, match="log reader served"):
+        with pytest.raises(BrokenInvariant, match="returned the wrong entries"):
             log.slice(1, 3, MEMORY_BYTES)
 
 
@@ -213,9 +213,9 @@ class TestCut:
         log.applied_to(3)
         log.compact(2)
         assert (log.base_index, log.base_term, log.term(2), log.term(3)) == (2, 2, 2, 2)
-        with pytest.raises(BrokenInvariant, match="term of 1 asked for"):
+        with pytest.raises(BrokenInvariant, match="the term of entry 1"):
             log.term(1)
-        with pytest.raises(BrokenInvariant, match="entry 2 asked for, the log is cut up to 2"):
+        with pytest.raises(BrokenInvariant, match="entry 2: the log has been compacted up to index 2"):
             log.slice(2, 3, MEMORY_BYTES)
         log.compact(1)
         assert log.base_index == 2
@@ -226,7 +226,7 @@ class TestCut:
 
     def test_only_applied_and_durable_entries_are_compacted(self) -> None:
         log = log_with(1, 1)
-        with pytest.raises(BrokenInvariant, match="applied is 0 and durable is 0"):
+        with pytest.raises(BrokenInvariant, match="applied up to 0 and synced up to 0"):
             log.compact(1)
 
 
@@ -323,7 +323,7 @@ class TestRestore:
     def test_what_is_committed_is_never_replaced(self) -> None:
         log = log_with(1, 1)
         log.commit_to(2)
-        with pytest.raises(BrokenInvariant, match="a snapshot of 2 over a commit index of 2"):
+        with pytest.raises(BrokenInvariant, match="snapshot at index 2: entries up to 2 are already"):
             log.restore(Snapshot(2, 1, Membership((0,))))
 
 

@@ -68,14 +68,14 @@ def test_simple_changes(current: Membership, text: str, wanted: Membership) -> N
 @pytest.mark.parametrize(
     ("current", "text", "reason"),
     [
-        (THREE, "v3 v4", "more than one voter would change"),
-        (THREE, "r1 r2", "more than one voter would change"),
-        (THREE, "v3 r2", "more than one voter would change"),
-        (THREE, "l1 v3", "more than one voter would change"),
-        (Membership((0,)), "r0", "no voter would be left"),
-        (Membership((0,)), "l0", "no voter would be left"),
-        (NOBODY_YET, "l0", "no voter would be left"),
-        (enter_joint(THREE, changes("v3")), "l4", "the membership is joint"),
+        (THREE, "v3 v4", "more than one voter at once"),
+        (THREE, "r1 r2", "more than one voter at once"),
+        (THREE, "v3 r2", "more than one voter at once"),
+        (THREE, "l1 v3", "more than one voter at once"),
+        (Membership((0,)), "r0", "with no voters"),
+        (Membership((0,)), "l0", "with no voters"),
+        (NOBODY_YET, "l0", "with no voters"),
+        (enter_joint(THREE, changes("v3")), "l4", "a change of voters .* is in progress"),
     ],
     ids=str,
 )
@@ -115,16 +115,16 @@ def test_joint_changes(current: Membership, text: str, joint: Membership, after:
 def test_joint_changes_that_are_refused() -> None:
     joint = enter_joint(THREE, changes("v3 v4"))
     for current, text, reason in (
-        (joint, "v5", "joint already"),
-        (NOBODY_YET, "v0", "without voters"),
-        (THREE, "r0 r1 r2", "no voter would be left"),
-        (THREE, "l0 l1 l2", "no voter would be left"),
+        (joint, "v5", "already in progress"),
+        (NOBODY_YET, "v0", "has no voters"),
+        (THREE, "r0 r1 r2", "with no voters"),
+        (THREE, "l0 l1 l2", "with no voters"),
     ):
         with pytest.raises(ChangeRefused, match=reason):
             enter_joint(current, changes(text))
-    with pytest.raises(ChangeRefused, match="not joint"):
+    with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
         leave_joint(THREE)
-    with pytest.raises(ChangeRefused, match="not joint"):
+    with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
         leave_joint(leave_joint(joint))
 
 
@@ -133,11 +133,11 @@ def test_joint_changes_that_are_refused() -> None:
     [
         (Membership(()), "no voter"),
         (Membership((), (0, 1)), "no voter"),
-        (Membership((0, 1), learners=(1,)), r"nodes \(1,\) are voters and learners"),
-        (Membership((0,), (1,), (1,)), r"nodes \(1,\) are voters and learners"),
-        (Membership((0,), learners_next=(1,)), "only if they are old voters"),
-        (Membership((0, 1), (0, 1), (), (1,)), "only if they are old voters and no new ones"),
-        (Membership((0,), auto_leave=True), "only a joint membership can be left"),
+        (Membership((0, 1), learners=(1,)), r"nodes \(1,\) cannot be both voters and learners"),
+        (Membership((0,), (1,), (1,)), r"nodes \(1,\) cannot be both voters and learners"),
+        (Membership((0,), learners_next=(1,)), "cannot be demoted"),
+        (Membership((0, 1), (0, 1), (), (1,)), "cannot be demoted"),
+        (Membership((0,), auto_leave=True), "cannot leave joint consensus"),
     ],
     ids=str,
 )
@@ -206,7 +206,7 @@ def test_a_membership_survives_the_log(current: Membership, wanted: list[Change]
 )
 def test_an_invalid_membership_is_reported_as_corrupt(payload: bytes) -> None:
     """A node that cannot determine the voters must not vote."""
-    with pytest.raises(CorruptData, match="an entry of the log is no membership"):
+    with pytest.raises(CorruptData, match="a membership entry in the log"):
         decode(payload)
 
 

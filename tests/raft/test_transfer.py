@@ -138,7 +138,7 @@ def test_the_best_voter_is_chosen_if_none_is_named() -> None:
 
 @pytest.mark.parametrize(
     ("target", "reason"),
-    [(0, "node 0 is no other voter"), (9, "node 9 is no other voter"), (3, "node 3 is no other voter")],
+    [(0, "node 0: choose a voter"), (9, "node 9: choose a voter"), (3, "node 3: choose a voter")],
 )
 def test_only_another_voter_is_a_target(target: int, reason: str) -> None:
     """n3 is a learner."""
@@ -157,11 +157,11 @@ def test_only_a_responsive_node_can_be_the_target() -> None:
     cluster.crash(2)
     for _ in range(8):
         cluster.heartbeat(0)
-    with pytest.raises(ChangeRefused, match="node 2 is not heard"):
+    with pytest.raises(ChangeRefused, match="node 2 is not responding"):
         cluster[0].transfer_leadership(2)
     alone = Cluster(1)
     alone.elect(0)
-    with pytest.raises(ChangeRefused, match="no other voter is heard"):
+    with pytest.raises(ChangeRefused, match="no other voter is responding"):
         alone[0].transfer_leadership(NOBODY)
 
 

@@ -84,13 +84,13 @@ def test_every_fault_is_named(state: Path) -> None:
     with pytest.raises(CorruptData) as caught:
         checkpoint.verify(state, sealed)
     assert str(caught.value) == (
-        f"{state}: 000004.log is missing; 000012.sst is damaged: its checksum is another;"
+        f"{state}: 000004.log is missing; 000012.sst is damaged: its checksum does not match the manifest;"
         " CURRENT has 15 bytes instead of 16; extra is not in the manifest"
     )
 
 
 def test_without_a_manifest_a_state_is_not_complete(state: Path) -> None:
-    with pytest.raises(CorruptData, match="not a complete state"):
+    with pytest.raises(CorruptData, match="not a complete backup"):
         checkpoint.load(state)
 
 
@@ -111,7 +111,7 @@ def test_a_damaged_manifest_is_refused(state: Path, content: bytes) -> None:
 )
 def test_no_file_outside_the_directory_can_be_named(name: str) -> None:
     """Manifests come from peers. Planted bug: the name is joined to the directory without validation."""
-    with pytest.raises(CorruptData, match="describes no file"):
+    with pytest.raises(CorruptData, match="invalid file entry"):
         checkpoint.parse(document(files=[{"name": name, "bytes": 1, "sha256": "0" * 64}]))
 
 
@@ -162,5 +162,5 @@ def test_a_crash_while_the_manifest_is_written_leaves_none(state: Path, monkeypa
     monkeypatch.setitem(failpoints.armed, "checkpoint.hashed", crash)
     with pytest.raises(Crash):
         checkpoint.seal(state, ORIGIN)
-    with pytest.raises(CorruptData, match="not a complete state"):
+    with pytest.raises(CorruptData, match="not a complete backup"):
         checkpoint.load(state)

@@ -174,7 +174,7 @@ def test_a_leader_with_a_full_disk_transfers_leadership() -> None:
             assert cluster.leader() in others
             assert cluster.request(full, "GET", "/key/k?consistency=stale").status in (200, 404)
             wait_until(
-                lambda: "does not take the newest entries" in cluster.request(full, "GET", "/key/k49").body.decode(),
+                lambda: "has stopped replicating" in cluster.request(full, "GET", "/key/k49").body.decode(),
                 "the node says why it cannot answer",
                 WITHIN_MS,
             )

@@ -59,20 +59,20 @@ class Availability:
         """Return the error message for a request that could not be served."""
         raft = self._raft
         if self._admission.notice is not None:
-            return f"the cluster does not listen to this node: {self._admission.notice}"
+            return f"this node is excluded from the cluster: {self._admission.notice}"
         for voters in raft.membership.voter_sets:
             present, needed = len(self._reachable.intersection(voters)), majority(len(voters))
             if voters and present < needed:
                 return (
-                    f"no quorum: {present} of {len(voters)} nodes reach each other; {needed} are needed: start the"
-                    f" others again, or if they are lost for good, {RECOVERY_HINT}"
+                    f"no quorum: {present} of {len(voters)} nodes reach each other; {needed} are needed: restart the"
+                    f" other nodes or, if they are permanently lost, {RECOVERY_HINT}"
                 )
         if self._admission.has_lost_majority:
             return f"a majority of the voters has lost its data; {RECOVERY_HINT}"
         if raft.leader == NOBODY and not raft.membership.nodes:
             return (
-                f"node {raft.id} has no data, and no leader sends it any; if `members` does not name it, stop it, empty"
-                " its data directory and start it again"
+                f"node {raft.id} has no data, and no leader is replicating to it; if `vaultdb members` does not list"
+                " it, stop it, empty its data directory and start it again"
             )
         if raft.leader == NOBODY:
             return "no leader is known; an election is in progress"
@@ -80,7 +80,7 @@ class Availability:
             return self._disk_speed.description
         if raft.transferring != NOBODY:
             return f"leadership is being handed over to node {raft.transferring}"
-        return f"the leader, node {raft.leader}, did not confirm in time"
+        return f"the leader, node {raft.leader}, did not confirm the request in time; try again"
 
     @property
     def _reachable(self) -> set[NodeId]:

@@ -160,18 +160,21 @@ class DiskSpaceMonitor:
     def behind_reason(self) -> str:
         """The error message for reads that are refused while `is_behind`."""
         return (
-            f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left, so it does not take the newest entries:"
-            " it answers stale reads only, ask another node"
+            f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left, so the node has stopped replicating"
+            " and serves only stale reads; use another node, or free some disk space"
         )
 
     def refusal(self) -> InsufficientStorage:
         """Return the error with which a write is refused for lack of space."""
         if self.is_full:
             return InsufficientStorage(
-                f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left;"
-                f" below {self._reserve_bytes >> 20} MiB (disk.reserve_bytes) nothing is written"
+                f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left, and writes are refused below"
+                f" {self._reserve_bytes >> 20} MiB (disk.reserve_bytes); free some disk space"
             )
-        return InsufficientStorage(f"the disks of the nodes {', '.join(map(str, sorted(self._full)))} are full")
+        return InsufficientStorage(
+            f"writes are refused because the disks of these nodes are full: {', '.join(map(str, sorted(self._full)))};"
+            " free some disk space"
+        )
 
     def _apply_limits(self) -> None:
         free_bytes, reserve_bytes = self.free_bytes, self._reserve_bytes

@@ -254,7 +254,7 @@ class Driver:
             case [ipc.ROLL_LOG, int(instance_id), int(batch), int(index)]:
                 self._replies.send([ipc.SPACE_REPLY, instance_id, batch, self._roll_log(index)])
             case _:
-                raise BadRequest("not a message of the api that is known here")
+                raise BadRequest("the api process sent an unknown or malformed message")
 
     def _roll_log(self, index: int) -> dict[str, int]:
         """Start a new log segment if that is needed before the entries up to `index` can be deleted.
@@ -277,7 +277,9 @@ class Driver:
                 if self._installer.subscribed(applied):
                     self._storage.subscribed(instance_id, applied, flushed)
                     self._applied(applied, clock_ms, next_due_ms)
-                    self._logger.info("storage subscribed", applied_index=applied, flushed_index=flushed)
+                    self._logger.info(
+                        "storage subscribed to committed log entries", applied_index=applied, flushed_index=flushed
+                    )
                 else:
                     self._logger.info("storage must install a snapshot first", applied_index=applied)
             case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(succeeded), str(name), int(index), int(_)]:
@@ -286,7 +288,7 @@ class Driver:
                 if self._storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
             case _:
-                raise BadRequest("not a message of storage that is known here")
+                raise BadRequest("the storage process sent an unknown or malformed message")
 
     def _applied(self, index: int, clock_ms: int, next_due_ms: int) -> None:
         self._raft.applied(index)
@@ -575,7 +577,7 @@ class Driver:
         The announcement itself is in the first version of the format, which every release can read.
         """
         in_use = self._admission.in_use
-        self._logger.info("formats in use", **in_use._asdict())
+        self._logger.info("active format versions", **in_use._asdict())
         for peer in self._peers.connected:
             self._peers.send(peer, version_announcement(in_use))
 

@@ -236,7 +236,11 @@ class ConsensusProcess:
                     self._driver.on_storage(message)
             except BadRequest as error:
                 self.malformed_total += 1
-                self._logger.warning("local message dropped", reason=str(error), total=self.malformed_total)
+                self._logger.warning(
+                    "dropped a malformed message from another process of this node",
+                    reason=str(error),
+                    total=self.malformed_total,
+                )
 
     def _has_recent_reads(self) -> bool:
         """Return whether clients have read from this node recently. Without shared memory, assume that they have."""
@@ -281,7 +285,7 @@ class DataDisk:
         try:
             return free_bytes(self._path)
         except OSError as error:
-            raise IoFailed(f"the disk of {self._path} does not answer: {error.strerror}") from error
+            raise IoFailed(f"cannot determine the free disk space of {self._path}: {error.strerror}") from error
 
 
 class LocalApi:

@@ -128,16 +128,16 @@ class Member(_Part):
     name: str | None = _field("The member's name.")
     host: str | None = _field("The host name or IP address.")
     http_port: Count | None = _field("The port for HTTP.")
-    peer_port: Count | None = _field("The port for other nodes.")
+    peer_port: Count | None = _field("The port for connections from other nodes.")
     native_port: Count | None = _field("The port for the Redis protocol.")
     role: Annotated[str, _one_of("voter", "learner", "joining", "leaving")] = _field("The member's role.", "")
     incarnation: str = _field("The id of the member's log.", "")
-    public_keys: tuple[str, ...] = _field("The keys with which it authenticates to other nodes.", ())
-    connected: StrictBool = _field("Whether this node is connected to it.", False)
-    match_index: Count | None = _field("The last log entry that it has. Only the leader knows this.")
-    state: str | None = _field("How the leader is replicating to it.")
-    caught_up: StrictBool | None = _field("Whether it can be promoted. Only the leader knows this.")
-    disk_full: StrictBool = _field("Whether it has reported that its disk is full.", False)
+    public_keys: tuple[str, ...] = _field("The public keys that authenticate the member to other nodes.", ())
+    connected: StrictBool = _field("Whether this node is connected to the member.", False)
+    match_index: Count | None = _field("The last log entry that the member has. Only the leader reports this.")
+    state: str | None = _field("The state of the leader's replication to the member.")
+    caught_up: StrictBool | None = _field("Whether the member is ready for promotion. Only the leader reports this.")
+    disk_full: StrictBool = _field("Whether the member has reported that its disk is full.", False)
 
 
 class Members(_Part):
@@ -149,7 +149,7 @@ class Members(_Part):
     leader: Count | None = _field("The leader's id, or null if no leader is known.")
     term: Count = _field("The current Raft term.", 0)
     index: Count | Absent = _field("The log entry that created this membership.")
-    committed: StrictBool = _field("Whether that entry is committed.", False)
+    committed: StrictBool = _field("Whether this membership is committed.", False)
     joint: StrictBool = _field("Whether a change of voters is in progress.", False)
     members: tuple[Member, ...] = _field("The voters and learners.", ())
     read_leases: StrictBool = _field("Whether followers can serve linearizable reads without the leader.", False)
@@ -173,7 +173,7 @@ class ForeignNode(_Part):
     """A node that has contacted this one, but belongs to another cluster of the same name."""
 
     id: Count = _field("The node's id.", ...)
-    cluster_id: str = _field("The id of its cluster.", ...)
+    cluster_id: str = _field("The id of the cluster to which the node belongs.", ...)
 
 
 class PeerLink(_Part):
@@ -188,13 +188,13 @@ class PeerLink(_Part):
     lost_percent: Number | None = _field("The percentage of recent packets that were retransmitted.")
     bad_ms: Count | None = _field("How long the link has been slow or lossy, or null if it is healthy.")
     match_index: Count | None = _field("On the leader, the last log entry that the member has.")
-    state: str | None = _field("On the leader, how it is replicating to the member.")
+    state: str | None = _field("On the leader, the state of replication to the member.")
 
 
 class SnapshotTransfer(_Part):
     """A snapshot that the node is sending or receiving."""
 
-    role: Literal["sending", "receiving"] = _field("This node's part in the transfer.", ...)
+    role: Literal["sending", "receiving"] = _field("Whether this node sends or receives the snapshot.", ...)
     peer: Count = _field("The id of the other node.", 0)
     index: Count = _field("The last log entry that the snapshot includes.", 0)
     bytes_done: Count = _field("The amount transferred so far.", 0)
@@ -206,7 +206,7 @@ class ArchiverStatus(_Part):
     """The last report of the active archiver. Timestamps are by the archiver's clock."""
 
     owner: str = _field("The archiver's name.", ...)
-    timeline: str = _field("The timeline that it writes to.", ...)
+    timeline: str = _field("The archive timeline that the archiver writes to.", ...)
     index: Count = _field("The last log entry in the archive.", 0)
     active_since_ms: Count = _field("When this archiver took over.", ...)
     base_ms: Count = _field("When the last base backup was taken, or 0.", ...)
@@ -216,16 +216,16 @@ class ArchiverStatus(_Part):
     gap_ms: Count = _field("When the last gap in the archive ended, or 0.", ...)
     log_fault: str | None = _field("Why the log is not being archived.")
     base_fault: str | None = _field("Why the last base backup failed.")
-    check_fault: str | None = _field("Why the last check failed.")
+    check_fault: str | None = _field("Why the last restore check failed.")
 
 
 class ArchiveInfo(_Part):
     """What the node knows about the archive."""
 
-    lag_ms: Count = _field("The age of the last restorable time or, until that is known, of this process.", ...)
+    lag_ms: Count = _field("The age of the latest restorable time, or the process's uptime if that is unknown.", ...)
     lag_max_ms: Count = _field("The lag above which a warning is raised.", ...)
-    silent_ms: Count | None = _field("The age of the report.")
-    report: ArchiverStatus | None = _field("Null until an archiver reports to this node.")
+    silent_ms: Count | None = _field("The time since the archiver last reported.")
+    report: ArchiverStatus | None = _field("The archiver's last report, or null if this node has received none.")
 
 
 class ConsensusStatus(_Part):
@@ -245,7 +245,7 @@ class ConsensusStatus(_Part):
     applied_index: Count = _field("The last log entry that storage has reported as applied.", 0)
     flushed_index: Count = _field("The last log entry that storage has reported as flushed.", 0)
     last_index: Count | Absent = _field("The last entry in the log.")
-    last_term: Count = _field("The term of that entry.", 0)
+    last_term: Count = _field("The term of the last log entry.", 0)
     stable_index: Count | Absent = _field("The last log entry that is synced to disk.")
     log_base_index: Count = _field("The last entry that has been discarded from the log.", 0)
     log_segments: Count = _field("The number of log files.", 0)
@@ -258,8 +258,8 @@ class ConsensusStatus(_Part):
     disk_full: StrictBool = _field("Whether the disk is too full to accept writes.", False)
     sync: SyncLatency | Absent = None
     admitted: StrictBool = _field("Whether the other nodes accept this one as a member.", True)
-    notice: str | None = _field("Why the other nodes ignore this one.")
-    lost_data: StrictBool = _field("Whether they ignore it because its data was wiped or is an old copy.", False)
+    notice: str | None = _field("Why this node is excluded from the cluster, or null if it is not.")
+    lost_data: StrictBool = _field("Whether this node is excluded because its data was wiped or is outdated.", False)
     awaited_cluster_id: str | None = _field("The cluster to which this empty node is waiting to be added.")
     foreign: tuple[ForeignNode, ...] = _field("The nodes of other clusters that have contacted this one.", ())
     address_faults: tuple[str, ...] = _field("An error message for each address that is known to be wrong.", ())
@@ -268,11 +268,11 @@ class ConsensusStatus(_Part):
     transfers: tuple[SnapshotTransfer, ...] = _field("The snapshot transfers in progress.", ())
     snapshot_failure: str | None = _field("Why the last snapshot could not be received.")
     log_scrub: Figures = _figures("The progress of the background check of the log.")
-    archive: ArchiveInfo | None = _field("Null if the cluster has no archive.")
+    archive: ArchiveInfo | None = _field("The state of the archive, or null if the cluster has none.")
     times: dict[str, Histogram] = _field("Latencies by stage.", {})
     loop: LoopStatus | Absent = None
     counters: Figures = _figures("Counters and gauges.")
-    log_time_ms: Count | None = _field("The time on the clock by which keys expire.")
+    log_time_ms: Count | None = _field("The current time of the cluster's clock for key expiry.")
 
 
 # The storage process.
@@ -281,8 +281,8 @@ class ConsensusStatus(_Part):
 class StateHash(_Part):
     """A hash of the data at the first log entry of an hour. It must be the same on all nodes."""
 
-    applied_index: Count = _field("The index of the entry.", ...)
-    digest: str = _field("The hash.", ...)
+    applied_index: Count = _field("The log index at which the data was hashed.", ...)
+    digest: str = _field("The hash of the data.", ...)
 
 
 class StorageStatus(_Part):
@@ -294,7 +294,7 @@ class StorageStatus(_Part):
     revision: Count = _field("The current revision.", 0)
     clock_ms: Count = _field("The log time of the last applied entry.", 0)
     keys_estimate: Count | Absent = _field("The approximate number of keys.")
-    keys_exact: StrictBool = _field("Whether that number is exact.", False)
+    keys_exact: StrictBool = _field("Whether `keys_estimate` is exact.", False)
     cache: Figures = _figures("The size, hits and misses of the cache.")
     rocksdb: Figures = _figures("Sizes, files by level, pending compactions, write stalls and write amplification.")
     takes_writes: StrictBool = _field("False while RocksDB would block or fail a write. Entries wait in the log.", True)
@@ -305,7 +305,7 @@ class StorageStatus(_Part):
     state_hashes: tuple[StateHash, ...] = _field("The most recent hashes of the data.", ())
     retention: Figures = _figures("The changes that retention rules keep, have removed, or are still copying.")
     next_due_ms: Count = _field("The log time at which the next key, lease or session expires.", 0)
-    scans: Figures = _figures("The open views of scans, and the memory that they pin.")
+    scans: Figures = _figures("The database snapshots that scans hold open, and the memory that they use.")
     history: Figures = _figures("The size of the history, and the oldest revision at which a watch can resume.")
     times: dict[str, Histogram] = _field("Latencies by stage.", {})
     loop: LoopStatus | Absent = None
@@ -322,7 +322,7 @@ class Outcomes(_Part):
     rejected: Count = _field("Requests that were rejected, and changed nothing.", 0)
     unknown: Count = _field("Writes that may or may not have taken effect.", 0)
     failed: Count = _field("Requests that failed because of an internal error.", 0)
-    refused: Count = _field("Requests that the connection refused before they were handled.", 0)
+    refused: Count = _field("Requests that were refused before they reached a route or command.", 0)
 
 
 class TokenTotals(_Part):
@@ -351,27 +351,27 @@ class WriteLatency(_Part):
     """The latency of writes in the last minute."""
 
     p99_ms: Number | None = _field("The 99th percentile, or null if there were too few writes.")
-    since_ms: Count | None = _field("When it became too high, or null if it is normal.")
+    since_ms: Count | None = _field("When the write latency became too high, or null if it is normal.")
 
 
 class CertificateInfo(_Part):
     """The node's TLS certificate."""
 
-    ends_ms: Count | None = _field("When it expires.")
-    fault: str | None = _field("Why clients will reject it.")
+    ends_ms: Count | None = _field("When the certificate expires.")
+    fault: str | None = _field("Why clients will reject the certificate, or null if it is valid.")
 
 
 class TokenExpiry(_Part):
     """A token that expires soon."""
 
     name: str = _field("The token's name.", ...)
-    ends_ms: Count = _field("When it expires.", ...)
+    ends_ms: Count = _field("When the token expires.", ...)
 
 
 class BackupInfo(_Part):
     """The directory of backups."""
 
-    directory: str = _field("Its path.", ..., alias="dir")
+    directory: str = _field("The path of the backup directory.", ..., alias="dir")
     age_max_ms: Count = _field("The age at which the newest backup is reported as too old.", ...)
     created_ms: Count = _field("When the newest verified backup was made, or 0 if there is none.", ...)
     fault: str | None = _field("Why the directory cannot be read.")
@@ -382,9 +382,9 @@ class MachineInfo(_Part):
 
     full_in_s: Number | None = _field("The time until the disk is full, if it is filling up.", alias="disk_full_in_s")
     writes: WriteLatency | Absent = None
-    certificate: CertificateInfo | None = _field("Null without TLS.")
+    certificate: CertificateInfo | None = _field("The node's TLS certificate, or null without TLS.")
     tokens: tuple[TokenExpiry, ...] = _field("The tokens that expire soon.", ())
-    backups: BackupInfo | None = _field("Null without `backup.target_dir`.", alias="backup")
+    backups: BackupInfo | None = _field("The backup directory, or null without `backup.target_dir`.", alias="backup")
 
     @property
     def certificate_ends_ms(self) -> int | None:
@@ -404,7 +404,7 @@ class ApiStatus(_Part):
     tokens: dict[str, TokenTotals] = _field("Traffic by token. Beyond a limit, tokens are counted as `(other)`.", {})
     writes_total: Count | Absent = _field("The number of writes that succeeded.")
     reads_total: Count | Absent = _field("The number of reads.")
-    resent_total: Count = _field("The number of messages that were sent to another process again.", 0)
+    resent_total: Count = _field("The number of messages that were resent to the consensus or storage process.", 0)
     stray_total: Count = _field("The number of replies for which no request was waiting.", 0)
     watches: Count = _field("The number of open watches.", 0)
     scans: Count = _field("The number of streaming scans in progress.", 0)
@@ -432,17 +432,17 @@ class ProcessStatus(_Part):
     OPTIONAL = ("last_words",)
 
     name: str = _field("The name of the process.", "unnamed")
-    pid: Count | None = _field("Its process id, or null if it is not running.")
-    create_time: Number | None = _field("When it started, in seconds since 1970.")
-    start: str | None = _field("The boot id and start ticks, which identify it even if the clock changes.")
-    uptime_s: Number | Absent = _field("The time since it started.")
-    state: str | Absent = _field("Its state, such as `running`.")
-    restarts: Count | Absent = _field("The number of times that it has been restarted.")
-    exit_status: StrictInt | None = _field("Its last exit code, or a negated signal number.", alias="last_exit")
-    exit_reason: str | None = _field("The error message of its last exit.", alias="last_words")
-    rss_bytes: Count | Absent = _field("Its resident set size.")
-    pss_bytes: Count | Absent = _field("Its proportional set size.")
-    cpu_percent: Number | Absent = _field("Its CPU usage, as a percentage of one core.")
+    pid: Count | None = _field("The process id, or null if the process is not running.")
+    create_time: Number | None = _field("When the process started, in seconds since 1970.")
+    start: str | None = _field("The boot id and start ticks, which identify the process even if the clock changes.")
+    uptime_s: Number | Absent = _field("The time since the process started.")
+    state: str | Absent = _field("The state of the process, such as `running`.")
+    restarts: Count | Absent = _field("The number of times that the process has been restarted.")
+    exit_status: StrictInt | None = _field("The last exit code, or a negated signal number.", alias="last_exit")
+    exit_reason: str | None = _field("The error message with which the process last exited.", alias="last_words")
+    rss_bytes: Count | Absent = _field("The resident set size of the process.")
+    pss_bytes: Count | Absent = _field("The proportional set size of the process.")
+    cpu_percent: Number | Absent = _field("The CPU usage of the process, as a percentage of one core.")
 
     @property
     def identity(self) -> tuple[int | None, float | None]:
@@ -492,7 +492,7 @@ class UnitInfo(_Part):
     """The systemd unit that runs the node."""
 
     name: str = _field("The name of the unit.", ...)
-    user: StrictBool = _field("Whether it is a user unit.", False)
+    user: StrictBool = _field("Whether the unit is a systemd user unit.", False)
 
 
 class ContainerInfo(_Part):
@@ -506,12 +506,12 @@ class ContainerInfo(_Part):
 class ServiceInfo(_Part):
     """How the node was started."""
 
-    launcher: StrictBool = _field("Whether `vaultdb start` runs it.", False)
+    launcher: StrictBool = _field("Whether the node was started by `vaultdb start`.", False)
     unit: UnitInfo | None = None
     container: ContainerInfo | None = None
     program: tuple[str, ...] = _field("The command that runs VaultDB.", ..., min_length=1)
     options: tuple[str, ...] = _field("The options that select the cluster.", ...)
-    node_ids: tuple[Count, ...] = _field("The ids of the nodes in its configuration file.", ())
+    node_ids: tuple[Count, ...] = _field("The ids of the nodes in the configuration file.", ())
 
 
 # The whole status.
@@ -521,7 +521,7 @@ class NodeAddress(_Part):
     """The name and addresses of a node."""
 
     id: str = _field("The node's name.", "")
-    address: str = _field("The host and port for other nodes.", "")
+    address: str = _field("The host and port to which other nodes connect.", "")
     http: str = _field("The URL for clients.", "")
 
 
@@ -534,18 +534,18 @@ class Status(_Part):
     version: str | Absent = _field("The release that the node runs.")
     ready: StrictBool | Absent = _field("Whether the node serves linearizable reads.")
     not_ready_reason: str | None = _field("Why the node is not ready.")
-    not_ready_ms: Count | None = _field("How long it has not been ready.")
+    not_ready_ms: Count | None = _field("How long the node has not been ready.")
     role: str | None = _field("The node's Raft role.")
     term: Count | None = _field("The current Raft term.")
     commit_index: Count | None = _field("The last log entry that is known to be committed.")
     applied_index: Count | None = _field("The last log entry that has been applied.")
     revision: Count | None = _field("The revision of the node's data.")
     leader_id: Count | None = _field("The leader's id.")
-    me: NodeAddress | Absent = _field("This node.")
-    leader: NodeAddress | None = _field("The leader.")
+    me: NodeAddress | Absent = _field("The name and addresses of this node.")
+    leader: NodeAddress | None = _field("The leader's name and addresses, or null if no leader is known.")
     followers: tuple[NodeAddress, ...] = _field("All members except the leader.", ())
-    consensus: ConsensusStatus | None = _field("Null if the process does not answer.")
-    storage: StorageStatus | None = _field("Null if the process does not answer.")
+    consensus: ConsensusStatus | None = _field("The consensus process, or null if it does not respond.")
+    storage: StorageStatus | None = _field("The storage process, or null if it does not respond.")
     api: ApiStatus | Absent = None
     processes: tuple[ProcessStatus, ...] = _field("The node's processes.", ())
     starts: StartCounts | None = None

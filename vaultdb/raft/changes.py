@@ -23,7 +23,9 @@ def check_may_begin(log: RaftLog, replication: Replication) -> None:
     if not replication.has_term_commit:
         raise ChangeNotYet("the leader has committed nothing in its term yet; try again")
     if log.membership_index > log.commit_index:
-        raise ChangeNotYet(f"the change at index {log.membership_index} is not committed yet")
+        raise ChangeNotYet(
+            f"the previous membership change, at log index {log.membership_index}, is not committed yet; try again"
+        )
 
 
 def target(
@@ -53,15 +55,18 @@ def check_safe(wanted: Membership, log: RaftLog, replication: Replication, lag_m
             _check_caught_up(node, log, replication, lag_max)
     if not has_quorum(wanted.voter_sets, replication.alive):
         alive = sorted(replication.alive & {*wanted.voters})
-        raise ChangeNotYet(f"of the voters {list(wanted.voters)} only {alive} are heard: there would be no quorum")
+        raise ChangeNotYet(
+            f"there would be no quorum after this change: of the voters {list(wanted.voters)}, only {alive} are"
+            " responding"
+        )
 
 
 def _check_caught_up(node: NodeId, log: RaftLog, replication: Replication, lag_max: int) -> None:
     progress = replication.progress.get(node) if node in log.membership.learners else None
     if progress is None:
-        raise ChangeRefused(f"node {node} is no learner; a new voter must have caught up as a learner first")
+        raise ChangeRefused(f"node {node} is not a learner; add it as a learner, and promote it when it has caught up")
     if not progress.is_alive:
-        raise ChangeNotYet(f"node {node} is not heard")
+        raise ChangeNotYet(f"node {node} is not responding to the leader; check that it is running")
     lag = log.last_index - progress.match_index
     knows_itself = progress.match_index >= log.membership_index
     if progress.state is not ProgressState.REPLICATE or lag > lag_max or not knows_itself:

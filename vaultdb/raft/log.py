@@ -38,10 +38,14 @@ class RaftLog:
         commit = restored.hard_state.commit
         if not 0 <= restored.base_index <= restored.last_index or commit > restored.last_index:
             raise CorruptData(
-                f"the log ends at {restored.last_index}, but was cut at {restored.base_index} and committed to {commit}"
+                f"the log ends at index {restored.last_index}, which is inconsistent with its base index"
+                f" {restored.base_index} and commit index {commit}"
             )
         if restored.last_term > restored.hard_state.term:
-            raise CorruptData(f"the log ends in term {restored.last_term}, after term {restored.hard_state.term}")
+            raise CorruptData(
+                f"the last log entry has term {restored.last_term}, which is later than the stored current term"
+                f" {restored.hard_state.term}"
+            )
         self._reader = reader
         self._memory_bytes = memory_bytes
         self.base_index = restored.base_index
@@ -88,7 +92,10 @@ class RaftLog:
             return self.base_term
         if self.base_index < index < self._start:
             return self._reader.term(index)
-        raise BrokenInvariant(f"term of {index} asked for, the log holds [{self.base_index}, {self.last_index}]")
+        raise BrokenInvariant(
+            f"cannot look up the term of entry {index}: the log covers only indexes {self.base_index} to"
+            f" {self.last_index}"
+        )
 
     def slice(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:
         """Return the entries from `first` to at most `last`, and the total size of their payloads.
@@ -99,7 +106,9 @@ class RaftLog:
         if first > last:
             return [], 0
         if first <= self.base_index:
-            raise BrokenInvariant(f"entry {first} asked for, the log is cut up to {self.base_index}")
+            raise BrokenInvariant(
+                f"cannot read entry {first}: the log has been compacted up to index {self.base_index}"
+            )
         if first < self._start:
             return self._read(first, min(last, self._start - 1), bytes_max)
         low = first - self._start
@@ -137,7 +146,9 @@ class RaftLog:
         if not entries:
             return
         if entries[0].index != self.last_index + 1:
-            raise BrokenInvariant(f"entry {entries[0].index} appended to a log that ends at {self.last_index}")
+            raise BrokenInvariant(
+                f"cannot append entry {entries[0].index} to a log that ends at index {self.last_index}"
+            )
         sums = accumulate([len(entry.payload) for entry in entries], initial=self._sum_to(self.last_index))
         next(sums)
         self._sums.extend(sums)
@@ -166,13 +177,16 @@ class RaftLog:
     def commit_to(self, index: int) -> None:
         """Raise the commit index; lower values change nothing."""
         if index > self.last_index:
-            raise BrokenInvariant(f"commit of {index}, the log ends at {self.last_index}")
+            raise BrokenInvariant(f"cannot commit entry {index}: the log ends at index {self.last_index}")
         self.commit_index = max(self.commit_index, index)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Discard the whole log and restart it after `snapshot`, which must be above the commit index."""
         if snapshot.index <= self.commit_index:
-            raise BrokenInvariant(f"a snapshot of {snapshot.index} over a commit index of {self.commit_index}")
+            raise BrokenInvariant(
+                f"cannot install a snapshot at index {snapshot.index}: entries up to {self.commit_index} are already"
+                " committed"
+            )
         self.stable_index = min(self.stable_index, self.commit_index)
         self._writes = deque((number, 0) for number, _ in self._writes)
         self._entries.clear()
@@ -236,7 +250,7 @@ class RaftLog:
 
     def applied_to(self, index: int) -> None:
         if index > self.last_index:
-            raise BrokenInvariant(f"{index} was applied, the log ends at {self.last_index}")
+            raise BrokenInvariant(f"entry {index} was applied, but the log ends at index {self.last_index}")
         self.applied_index = max(self.applied_index, index)
         self._evict()
 
@@ -246,7 +260,8 @@ class RaftLog:
             return
         if index > min(self.applied_index, self.stable_index):
             raise BrokenInvariant(
-                f"cut at {index}, but applied is {self.applied_index} and durable is {self.stable_index}"
+                f"cannot compact the log up to index {index}: it is applied up to {self.applied_index} and synced up"
+                f" to {self.stable_index}"
             )
         self.base_term = self.term(index)
         self.base_index = index
@@ -279,7 +294,9 @@ class RaftLog:
     def _truncate(self, last: int) -> None:
         """Remove the entries after `last`, which conflict with the leader's."""
         if last < self.commit_index:
-            raise BrokenInvariant(f"truncation to {last}, below the commit index {self.commit_index}")
+            raise BrokenInvariant(
+                f"cannot truncate the log to index {last}, which is below the commit index {self.commit_index}"
+            )
         term = self.term(last)
         if last + 1 >= self._start:
             del self._entries[last + 1 - self._start :], self._sums[last + 1 - self._start :]
@@ -305,5 +322,5 @@ class RaftLog:
         entries = self._reader.entries(first, last, bytes_max)
         if not entries or entries[0].index != first or entries[-1].index != first + len(entries) - 1:
             served = (entries[0].index, entries[-1].index) if entries else "nothing"
-            raise BrokenInvariant(f"the log reader served {served} for [{first}, {last}]")
+            raise BrokenInvariant(f"reading log entries {first} to {last} returned the wrong entries: {served}")
         return entries, sum(len(entry.payload) for entry in entries)

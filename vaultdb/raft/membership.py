@@ -92,11 +92,11 @@ NOBODY_YET = Membership(())
 def simple(current: Membership, changes: Sequence[Change]) -> Membership:
     """Return `current` with `changes` applied directly. At most one voter may be added or removed."""
     if current.is_joint:
-        raise ChangeRefused("the membership is joint; it must be left before the next change")
+        raise ChangeRefused("a change of voters (joint consensus) is in progress; try again when it has finished")
     changed = _changed(current, changes)
     changed = changed._replace(learners=_ordered({*changed.learners, *changed.learners_next}), learners_next=())
     if len({*current.voters} ^ {*changed.voters}) > 1:
-        raise ChangeRefused("more than one voter would change at once; that needs a joint membership")
+        raise ChangeRefused("changing more than one voter at once requires joint consensus")
     return checked(changed)
 
 
@@ -105,9 +105,9 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
     `changes`.
     """
     if current.is_joint:
-        raise ChangeRefused("the membership is joint already")
+        raise ChangeRefused("a change of voters (joint consensus) is already in progress")
     if not current.voters:
-        raise ChangeRefused("a group without voters cannot change itself")
+        raise ChangeRefused("the membership cannot be changed, because the cluster has no voters")
     changed = _changed(current, changes)
     return checked(changed._replace(outgoing=current.voters, auto_leave=auto_leave))
 
@@ -115,7 +115,7 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
 def leave_joint(current: Membership) -> Membership:
     """Return the simple membership that follows the joint membership `current`."""
     if not current.is_joint:
-        raise ChangeRefused("the membership is not joint")
+        raise ChangeRefused("cannot leave joint consensus: no change of voters is in progress")
     learners = _ordered({*current.learners, *current.learners_next})
     return checked(
         current._replace(outgoing=(), learners=learners, learners_next=(), auto_leave=False),
@@ -131,13 +131,15 @@ def checked(membership: Membership) -> Membership:
     """Return `membership` if it is valid. Otherwise raise ChangeRefused, naming the broken rule."""
     voters, outgoing, learners, learners_next, auto_leave, _ = membership
     if not voters:
-        raise ChangeRefused("no voter would be left")
+        raise ChangeRefused("the change would leave the cluster with no voters")
     if {*learners} & {*voters, *outgoing}:
-        raise ChangeRefused(f"nodes {_ordered({*learners} & {*voters, *outgoing})} are voters and learners")
+        raise ChangeRefused(f"nodes {_ordered({*learners} & {*voters, *outgoing})} cannot be both voters and learners")
     if not {*learners_next} <= {*outgoing} - {*voters}:
-        raise ChangeRefused(f"nodes {learners_next} can become learners only if they are old voters and no new ones")
+        raise ChangeRefused(
+            f"nodes {learners_next} cannot be demoted: they must be voters before the change, and not after it"
+        )
     if auto_leave and not outgoing:
-        raise ChangeRefused("only a joint membership can be left")
+        raise ChangeRefused("cannot leave joint consensus: no change of voters is in progress")
     return membership
 
 
@@ -155,7 +157,7 @@ def _changed(current: Membership, changes: Iterable[Change]) -> Membership:
         elif kind is ChangeKind.LEARNER:
             learners.add(node)
     if not voters:
-        raise ChangeRefused("no voter would be left")
+        raise ChangeRefused("the change would leave the cluster with no voters")
     return current._replace(voters=_ordered(voters), learners=_ordered(learners), learners_next=_ordered(learners_next))
 
 
@@ -178,13 +180,13 @@ def decode(payload: bytes) -> Membership:
         sets = {name: _nodes(fields.pop(name)) for name in ("voters", "outgoing", "learners", "learners_next")}
         auto_leave, context = fields.pop("auto_leave"), fields.pop("context")
     except (ValueError, TypeError, AttributeError, KeyError) as error:
-        raise CorruptData(f"an entry of the log is no membership: {error!r}") from error
+        raise CorruptData(f"a membership entry in the log cannot be decoded: {error!r}") from error
     if fields or type(auto_leave) is not bool or type(context) is not str:
-        raise CorruptData("an entry of the log is no membership of a version known here")
+        raise CorruptData("a membership entry in the log is malformed or has an unsupported format version")
     return Membership(**sets, auto_leave=auto_leave, context=context)
 
 
 def _nodes(value: Any) -> tuple[NodeId, ...]:
     if type(value) is not list or not all(type(node) is int for node in value):
-        raise ValueError(f"{value!r} is no list of node ids")
+        raise ValueError(f"{value!r} is not a list of node ids")
     return _ordered(value)

@@ -182,7 +182,10 @@ class RaftNode:
         self._refuse_while_transferring()
         if not is_admitted and not self.has_room(sum(map(len, payloads))):
             limit = self._config.uncommitted_bytes_max
-            raise Busy(f"{log.uncommitted_bytes} bytes wait for commit; the limit is {limit}")
+            raise Busy(
+                f"{log.uncommitted_bytes} bytes of writes are waiting to be committed, and the limit is {limit}; try"
+                " again later"
+            )
         first, term = log.last_index + 1, protocol.term
         log.append([Entry(term, first + n, EntryKind.COMMAND, payload) for n, payload in enumerate(payloads)])
         return term, first
@@ -230,11 +233,15 @@ class RaftNode:
         if target == NOBODY:
             target = replication.best_voter()
         if protocol.transfer is not None:
-            raise ChangeRefused(f"leadership is being handed over to node {protocol.transfer.target} already")
+            raise ChangeRefused(f"leadership is already being handed over to node {protocol.transfer.target}")
         if target == self.id or target not in self._log.membership.voters:
-            raise ChangeRefused(f"node {target} is no other voter" if target != NOBODY else "no other voter is heard")
+            raise ChangeRefused(
+                f"cannot transfer leadership to node {target}: choose a voter other than the leader"
+                if target != NOBODY
+                else "cannot transfer leadership: no other voter is responding"
+            )
         if not replication.progress[target].is_alive:
-            raise ChangeRefused(f"node {target} is not heard")
+            raise ChangeRefused(f"cannot transfer leadership: node {target} is not responding")
         protocol.begin_transfer(target)
 
     def request_read(self, context: int) -> None:

@@ -58,7 +58,9 @@ class ReadRounds:
     def add(self, origin: NodeId, context: int) -> None:
         """Queue a read. Raises Busy if too many are waiting."""
         if len(self._waiting) + len(self._running) >= limits.READS_WAITING_MAX:
-            raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader")
+            raise Busy(
+                f"too many reads are waiting for the leader (the limit is {limits.READS_WAITING_MAX}); try again later"
+            )
         self._waiting.append((origin, context))
         self.keep_lease()
 
@@ -129,7 +131,10 @@ class ForwardedReads:
         if len(self._sent_at) >= limits.READS_WAITING_MAX:
             self._forget_lost(now_ticks)
             if len(self._sent_at) >= limits.READS_WAITING_MAX:
-                raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader's answer")
+                raise Busy(
+                    f"too many reads are waiting for the leader (the limit is {limits.READS_WAITING_MAX}); try again"
+                    " later"
+                )
         self._sent_at[context] = now_ticks
 
     def answered(self, context: int) -> bool:

@@ -308,7 +308,9 @@ class Replication:
             return []
         committed = max(log.commit_index, log.applied_index)
         if not log.base_index <= index <= committed:
-            raise BrokenInvariant(f"a snapshot of {index} offered; the log has ({log.base_index}, {committed}]")
+            raise BrokenInvariant(
+                f"cannot offer a snapshot at index {index}: the committed log covers ({log.base_index}, {committed}]"
+            )
         progress.pending_snapshot = index
         progress.probe_sent = True
         held = encode(log.membership_at(index))
@@ -427,8 +429,8 @@ def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | 
         skipped = commit - previous
         if len(entries) >= skipped and entries[skipped - 1].term != log.term(commit):
             raise BrokenInvariant(
-                f"leader {append.src} of term {append.term} has term {entries[skipped - 1].term} at {commit},"
-                f" where term {log.term(commit)} is committed"
+                f"leader {append.src} of term {append.term} sent an entry of term {entries[skipped - 1].term} for"
+                f" index {commit}, where an entry of term {log.term(commit)} is already committed"
             )
         entries = entries[skipped:]
         previous = commit

@@ -115,30 +115,34 @@ def load(directory: Path) -> Manifest:
         with path.open("rb") as file:
             text = file.read(_MANIFEST_BYTES_MAX + 1)
     except FileNotFoundError as error:
-        raise CorruptData(f"{directory} has no {MANIFEST_NAME}: it is not a complete state") from error
+        raise CorruptData(f"{directory} has no {MANIFEST_NAME}, so it is not a complete backup or snapshot") from error
     if len(text) > _MANIFEST_BYTES_MAX:
         raise CorruptData(f"{path} is larger than {_MANIFEST_BYTES_MAX} bytes")
     try:
         return parse(json.loads(text))
     except (ValueError, RecursionError, CorruptData) as error:
-        raise CorruptData(f"{path} cannot be understood: {error}") from error
+        raise CorruptData(f"{path} is not a valid manifest: {error}") from error
 
 
 def parse(document: object) -> Manifest:
     """Validate an untrusted JSON document and return it as a manifest. Raises CorruptData with the reason."""
     if not isinstance(document, dict):
-        raise CorruptData("a manifest is an object")
+        raise CorruptData("the manifest must be a JSON object")
     fields = dict(document)
     version = fields.pop("format", None)
     if version != FORMAT_VERSION:
-        raise CorruptData(f"the manifest has format {version!r}; this program knows {FORMAT_VERSION}")
+        raise CorruptData(
+            f"the manifest has format {version!r}, but this release supports only format {FORMAT_VERSION}"
+        )
     missing = _TYPES.keys() - fields.keys() - set(_OPTIONAL)
     unknown = fields.keys() - _TYPES.keys()
     if missing or unknown:
-        raise CorruptData(f"the manifest lacks {sorted(missing)} and has unknown fields {sorted(map(str, unknown))}")
+        raise CorruptData(
+            f"the manifest has the wrong fields (missing: {sorted(missing)}; unknown: {sorted(map(str, unknown))})"
+        )
     for field, value in fields.items():
         if type(value) is not _TYPES[field] or (isinstance(value, int) and not 0 <= value < 1 << 63):
-            raise CorruptData(f"the manifest's {field} is no {_TYPES[field].__name__} that it could be")
+            raise CorruptData(f"the manifest's field {field} is out of range or not of type {_TYPES[field].__name__}")
     files = tuple(_parse_file(entry) for entry in fields.pop("files"))
     if len(files) > FILES_MAX:
         raise CorruptData(f"the manifest names {len(files)} files; the limit is {FILES_MAX}")
@@ -163,7 +167,7 @@ def verify(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None] 
         if size_bytes != file.bytes:
             faults.append(f"{file.name} has {size_bytes} bytes instead of {file.bytes}")
         elif sha256 != file.sha256:
-            faults.append(f"{file.name} is damaged: its checksum is another")
+            faults.append(f"{file.name} is damaged: its checksum does not match the manifest")
     faults += [f"{name} is not in the manifest" for name in sorted(present - {file.name for file in manifest.files})]
     if faults:
         raise CorruptData(f"{directory}: " + "; ".join(faults))
@@ -190,7 +194,7 @@ def _parse_file(entry: object) -> ManifestFile:
                 and _SHA256.fullmatch(sha256)
             ):
                 return ManifestFile(name, size_bytes, sha256)
-    raise CorruptData(f"the manifest's entry {str(entry)[:200]} describes no file")
+    raise CorruptData(f"the manifest contains an invalid file entry: {str(entry)[:200]}")
 
 
 def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:

@@ -49,7 +49,7 @@ def free_bytes(directory: Path) -> int:
 
 def slow_disk_message(node: str, sync_ms: float) -> str:
     """Return the message with which logs, commands and health checks report a slow disk."""
-    return f"the disk of {node} takes {round(sync_ms, -1):.0f} ms a sync"
+    return f"the disk of {node} takes {round(sync_ms, -1):.0f} ms per sync"
 
 
 def sync_directory(directory: Path) -> None:

@@ -177,7 +177,10 @@ def bind_router(
     else:
         path = endpoint.removeprefix("ipc://")
         if len(os.fsencode(path)) > limits.IPC_PATH_BYTES_MAX:
-            raise BrokenInvariant(f"socket path {path} is over {limits.IPC_PATH_BYTES_MAX} bytes")
+            raise BrokenInvariant(
+                f"the socket path {path} is longer than the limit of {limits.IPC_PATH_BYTES_MAX} bytes; set TMPDIR to"
+                " a shorter path"
+            )
         Path(path).unlink(missing_ok=True)
     try:
         socket.bind(endpoint)

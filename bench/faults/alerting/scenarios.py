@@ -95,7 +95,7 @@ def _slow_disk(cluster: MonitoredCluster, delay_ms: int, pattern: str) -> Iterat
         for name in ("consensus", "storage"):
             fault = SyscallFault(pids[name], "fsync,fdatasync", f"delay_enter={1000 * delay_ms}")
             injections.enter_context(fault)
-        yield Expectation(leader, f"[Tt]he disk of node{leader} takes {pattern} ms a sync", moves_leader=True)
+        yield Expectation(leader, f"[Tt]he disk of node{leader} takes {pattern} ms per sync", moves_leader=True)
 
 
 @scenario("A rolling upgrade")

@@ -1003,7 +1003,7 @@ def test_a_read_that_waits_for_a_slow_disk_reports_the_cause() -> None:
         gateway = Gateway(
             asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
         )
-        for sync_ms, reason in ((1_200, "the disk of this node takes 1200 ms a sync"), (0, "the storage process")):
+        for sync_ms, reason in ((1_200, "the disk of this node takes 1200 ms per sync"), (0, "the storage process")):
             applied.publish_slow_sync(sync_ms)
             reading = read(gateway, (b"k",), STALE)
             await turn()

@@ -34,7 +34,7 @@ def test_any_node_reports_the_health_of_the_whole_cluster(cluster: FakeCluster) 
     cluster.nodes[3].update(consensus=status(3)["consensus"] | {"sync": sync})
     (finding,) = check_health(cluster)["findings"]
     assert (finding["code"], finding["node"], finding["severity"]) == ("slow_disk", "node3", "warning")
-    assert finding["sentence"].startswith("The disk of node3 takes 300 ms a sync")
+    assert finding["sentence"].startswith("The disk of node3 takes 300 ms per sync")
 
 
 @pytest.mark.parametrize(

@@ -88,7 +88,7 @@ def test_reads_are_bounded_by_bytes_and_return_at_least_one(harness: Harness) ->
 
 def test_reading_outside_the_log_is_reported_as_a_bug(harness: Harness) -> None:
     harness.append(entry(1))
-    with pytest.raises(BrokenInvariant, match=r"index 2 is outside \(0, 1\]"):
+    with pytest.raises(BrokenInvariant, match=r"index 2 is outside the range of the log, \(0, 1\]"):
         harness.log.entries(2, 2, 100)
 
 
@@ -356,7 +356,7 @@ def test_a_log_shorter_than_its_commit_is_refused(tmp_path: Path) -> None:
     harness = Harness(tmp_path / "log")
     harness.append(entry(1), hard_state=HardState(1, 2, 5))
     harness.close()
-    with pytest.raises(CorruptData, match="ends at index 1, but 5 was committed"):
+    with pytest.raises(CorruptData, match="ends at index 1, but entries up to 5 were committed"):
         WriteAheadLog(tmp_path / "log", "test", 3, VOTERS)
 
 
@@ -514,7 +514,7 @@ def test_a_segment_begun_over_a_rolled_back_membership_never_starts_the_log(harn
 
 def test_an_invalid_membership_entry_is_refused_before_it_is_written(harness: Harness) -> None:
     """If the entry were written, the log could no longer be opened."""
-    with pytest.raises(CorruptData, match="no membership"):
+    with pytest.raises(CorruptData, match="a membership entry"):
         harness.append(Entry(1, 1, EntryKind.MEMBERSHIP, b"{}"))
     harness.reopen()
     assert harness.log.last_index == 0
@@ -524,7 +524,7 @@ def test_replacing_committed_entries_is_reported_as_a_bug(harness: Harness) -> N
     """The tail does not track memberships below the commit index, so it could not revert one."""
     harness.append(change(1, GROWN), entry(2), entry(3), hard_state=HardState(1, 1, 3))
     harness.begin_segment()
-    with pytest.raises(BrokenInvariant, match="index 2 is replaced, but what is up to 3 is settled"):
+    with pytest.raises(BrokenInvariant, match="from index 2: the membership at index 3 is already"):
         harness.append(entry(2, term=2))
 
 
@@ -577,7 +577,7 @@ def test_segments_of_two_logs_are_refused(harness: Harness, tmp_path: Path) -> N
     tail.close()
     other.close()
     segment_path(harness.directory, number).write_bytes(segment_path(tmp_path / "other", number).read_bytes())
-    with pytest.raises(CorruptData, match="mixed from 2 logs"):
+    with pytest.raises(CorruptData, match="from 2 different logs"):
         open_log(harness.directory)
 
 

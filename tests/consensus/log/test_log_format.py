@@ -194,5 +194,5 @@ def test_a_header_of_another_version_is_unknown(fields: object) -> None:
 
 def test_a_header_of_a_later_version_is_not_treated_as_damage() -> None:
     """Planted bug: advising the operator to rebuild a node that merely runs an old release."""
-    with pytest.raises(WrongRelease, match="format version 99, and this program knows 2: install the release"):
+    with pytest.raises(WrongRelease, match=r"format version 99, but .* up to 2; install the release"):
         fmt.decode_segment(memoryview(pack([99, *HEADER[1:], "more"])))

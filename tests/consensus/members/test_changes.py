@@ -34,7 +34,7 @@ def test_a_node_in_the_leaders_configuration_is_added_as_configured() -> None:
     """
     node = 7
     listed = {node: RosterMember("other", "h7", 20_071, 20_072, 20_073)}
-    with pytest.raises(ChangeRefused, match=f"the leader's configuration has node {node} as 'other'"):
+    with pytest.raises(ChangeRefused, match=f"the leader's configuration lists node {node} as 'other'"):
         changes.plan([{**ADD, "id": node}], MEMBERSHIP, ROSTER, listed)
     as_listed = {name: value for name, value in listed[node]._asdict().items() if name not in ("log_id", "keys")}
     planned = changes.plan([{"change": "add", "id": node, **as_listed}], MEMBERSHIP, ROSTER, listed)
@@ -59,7 +59,7 @@ def test_a_loopback_node_cannot_join_a_cluster_on_other_machines(host: str) -> N
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "[0::0]"])
 def test_a_wildcard_address_is_refused(host: str) -> None:
-    with pytest.raises(BadRequest, match="no address at which the others could reach it"):
+    with pytest.raises(BadRequest, match="not an address that other nodes can connect to"):
         plan({**ADD, "host": host})
 
 
@@ -97,9 +97,9 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
         ([{"change": ["promote"], "id": 1}], BadRequest, "with an id"),
         ([{"change": "promote", "id": 1, "host": "h"}], BadRequest, "with an id"),
         ([{"change": "promote", "id": 9}], NotFound, "node 9 is not a member"),
-        ([{"change": "promote", "id": 1}], ChangeRefused, "voter already"),
-        ([{"change": "promote", "id": 3}], ChangeRefused, "not been heard"),
-        ([{"change": "demote", "id": 2}], ChangeRefused, "learner already"),
+        ([{"change": "promote", "id": 1}], ChangeRefused, "already a voter"),
+        ([{"change": "promote", "id": 3}], ChangeRefused, "not contacted the leader"),
+        ([{"change": "demote", "id": 2}], ChangeRefused, "already a learner"),
         ([{"change": "remove", "id": 9}], NotFound, "node 9"),
         ([{"change": "promote", "id": 2}, {"change": "remove", "id": 2}], BadRequest, "twice"),
         ([{"change": "add", "name": "x"}], BadRequest, "http_port"),
@@ -109,9 +109,9 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
         ([{**ADD, "peer_port": "29"}], BadRequest, "peer_port"),
         ([{**ADD, "id": -1}], BadRequest, "-1"),
         ([{**ADD, "native_port": 19}], BadRequest, "different"),
-        ([{**ADD, "id": 1}], ChangeRefused, "node 1 is a member already"),
-        ([{**ADD, "name": "node0"}], ChangeRefused, "'node0' is that of node 0"),
-        ([{**ADD, "peer_port": 31}], ChangeRefused, "h:31 is that of node 1"),
+        ([{**ADD, "id": 1}], ChangeRefused, "node 1 is already a member"),
+        ([{**ADD, "name": "node0"}], ChangeRefused, "'node0' is already used by node 0"),
+        ([{**ADD, "peer_port": 31}], ChangeRefused, "h:31 is already used by node 1"),
         ([ADD, ADD], ChangeRefused, "node 4"),
     ],
 )

@@ -42,7 +42,7 @@ def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
     for node in others:
         five.on_frame(frame(node), 1)
     assert five.decide(PATIENCE_NS) is None
-    assert ("waits a while for node3, node4" in five.description) == (len(others) == 2)
+    assert ("waiting briefly for node3, node4" in five.description) == (len(others) == 2)
     decided = five.decide(1 + PATIENCE_NS)
     assert decided == (Membership((0, 1, 2, 3, 4)) if len(others) == 2 else None)
 
@@ -141,7 +141,7 @@ def test_a_node_that_rejects_the_key_may_have_a_cluster() -> None:
     three.rejected_by = {2}
     assert three.decide(1 + PATIENCE_NS) is None
     assert three.cluster_id is not None
-    assert "its key is unknown to node2; `vaultdb add node0`" in three.description
+    assert "its key is unknown to node2; add it with `vaultdb add node0`" in three.description
     three.rejected_by = set()
     three.on_frame(frame(2), 2)
     assert three.decide(2) == Membership((0, 1, 2))

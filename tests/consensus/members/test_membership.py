@@ -266,7 +266,7 @@ def has(frame: bytes, kind: type) -> bool:
     ("argument", "code", "message"),
     [
         ([{"change": "remove", "id": 9}], "not_found", "node 9 is not a member"),
-        ([{"change": "promote", "id": 0}], "change_refused", "voter already"),
+        ([{"change": "promote", "id": 0}], "change_refused", "already a voter"),
         ([{"change": "grow"}], "bad_request", "grow"),
     ],
 )
@@ -341,7 +341,7 @@ def test_requests_about_the_members_are_bounded_and_unknown_ones_are_refused(clu
     for batch in range(REQUESTS_MAX + 1):
         lonely.administer(batch, MEMBERS)
     assert [answer[3] for answer in lonely.answers] == ["busy"]
-    with pytest.raises(BadRequest, match="no operation"):
+    with pytest.raises(BadRequest, match="unknown membership operation"):
         lonely.administer(1000, "shuffle")
 
 
@@ -362,7 +362,7 @@ def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster
     wiped.wipe()
     wiped.start()
     cluster.until(lambda: not status_of(wiped)["admitted"])
-    assert "`rebuild`" in status_of(wiped)["notice"]
+    assert "`vaultdb rebuild`" in status_of(wiped)["notice"]
     assert status_of(wiped)["lost_data"]
     assert not status_of(leader)["lost_data"]
     leader.kill()
@@ -375,7 +375,7 @@ def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster
     for batch in (2, 3):
         [answer] = wiped.answers_to(batch)
         assert answer[3] == "unavailable"
-        assert "does not listen to this node" in answer[4]
+        assert "this node is excluded" in answer[4]
     leader.start()
     assert cluster.elect() is not wiped
     cluster.run(500)
@@ -551,7 +551,7 @@ def test_a_transfer_to_a_node_that_does_not_take_over_reports_failure(cluster: C
     cluster.run(600)
     [answer] = leader.answers_to(10)
     assert answer[3] == "unavailable"
-    assert "was not taken over" in answer[4]
+    assert "transfer timed out" in answer[4]
     assert cluster.leader() is leader
 
 

@@ -91,12 +91,12 @@ def test_newer_formats_are_enabled_once_all_members_have_reported(cluster: Clust
     node(cluster, 0).restart_as(NEXT)
     node(cluster, 1).restart_as(NEXT)
     code, message = admin_request(cluster, cluster.members[0], 10, UPGRADE)
-    assert (code, f"node2 runs a release that does not know {LACKING}" in message) == ("change_refused", True)
+    assert (code, f"node2 runs a release that does not support {LACKING}" in message) == ("change_refused", True)
 
     node(cluster, 2).restart_as(NEXT)
     cluster.members[2].kill()
     cluster.elect()
-    assert "node2 is not heard" in admin_request(cluster, cluster.members[0], 11, UPGRADE)[1]
+    assert "node2 is not responding" in admin_request(cluster, cluster.members[0], 11, UPGRADE)[1]
     assert in_use(cluster) == [FIRST] * 2
 
     node(cluster, 2).restart_as(NEXT)
@@ -113,7 +113,7 @@ def test_newer_formats_are_enabled_once_all_members_have_reported(cluster: Clust
 def test_learners_must_support_the_newer_formats_too(cluster: Cluster) -> None:
     renew(cluster)
     admin_request(cluster, cluster.members[0], 20, CHANGE, [add_of(3)])
-    assert "node3 is not heard" in admin_request(cluster, cluster.members[0], 21, UPGRADE)[1]
+    assert "node3 is not responding" in admin_request(cluster, cluster.members[0], 21, UPGRADE)[1]
     joiner = cluster.join(3, member=Node)
     cluster.until(lambda: is_bound(joiner))
     assert "node3 runs a release" in admin_request(cluster, cluster.members[0], 22, UPGRADE)[1]

@@ -86,10 +86,10 @@ def test_a_wrong_address_is_named_with_the_file_that_has_it(tmp_path: Path) -> N
     listed = book.all[1]
     book.on_hello(1, ELSEWHERE)
     assert book.faults({1: (ELSEWHERE,)}) == {
-        1: "the configuration file of node0 has node1 at 127.0.0.1:2001; it is reached at elsewhere:9"
+        1: "the configuration file of node0 lists node1 at 127.0.0.1:2001, but its actual address is elsewhere:9"
     }
     assert book.faults({1: listed}) == {
-        1: "the configuration file of node1 has itself at elsewhere:9; node0 reaches it at 127.0.0.1:2001"
+        1: "the configuration file of node1 gives its own address as elsewhere:9; node0 reaches it at 127.0.0.1:2001"
     }
     assert book.faults({1: (*listed, ELSEWHERE)}) == book.faults({1: ()}) == {}
 

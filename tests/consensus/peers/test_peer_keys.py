@@ -145,7 +145,7 @@ def test_a_peer_without_a_key_is_ignored(
     finally:
         context.destroy(linger=0)
     assert nodes.received(0) == []
-    assert "it does not speak CURVE" in capfd.readouterr().err
+    assert "does not use CURVE" in capfd.readouterr().err
 
 
 def test_a_frozen_peer_is_not_reported_as_a_key_mismatch(
@@ -224,10 +224,10 @@ def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
     peers, secret = tmp_path / "peers", tmp_path / "node0.peer-key"
     right = peers.read_text()
     peers.write_text(right.replace("node0 ", "node9 "))
-    with pytest.raises(ConfigInvalid, match=r"peers: lacks the line of the key in .*node0\.peer-key: node0 "):
+    with pytest.raises(ConfigInvalid, match=r"peers: does not list .*node0\.peer-key; add this line: node0 "):
         PeerKeys(nodes.config.node(0))
     peers.write_text("node0 too-short\nnode1\n")
-    with pytest.raises(ConfigInvalid, match=r"line 1 is not a name and a key; line 2 is not a name and a key"):
+    with pytest.raises(ConfigInvalid, match=r"line 1 must contain a node name and a public key; line 2 must"):
         PeerKeys(nodes.config.node(0))
     peers.write_text(right)
     secret.write_text("secret")

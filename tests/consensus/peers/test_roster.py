@@ -57,7 +57,7 @@ def test_the_context_round_trips_and_is_deterministic(tmp_path: Path) -> None:
     ],
 )
 def test_an_invalid_roster_is_recognized_as_invalid(context: str) -> None:
-    with pytest.raises(CorruptData, match="roster"):
+    with pytest.raises(CorruptData, match="member list"):
         rosters.parse(context)
 
 

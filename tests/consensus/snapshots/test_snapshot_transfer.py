@@ -469,7 +469,7 @@ def test_a_process_makes_room_before_it_opens_its_log(
 
 def test_a_failed_free_space_query_is_an_io_failure(tmp_path: Path) -> None:
     """IoFailed ends the process with the matching exit code. Planted bug: an OSError escapes from the event loop."""
-    with pytest.raises(IoFailed, match="does not answer"):
+    with pytest.raises(IoFailed, match="cannot determine the free disk space"):
         DataDisk(tmp_path / "missing").free_bytes()
 
 

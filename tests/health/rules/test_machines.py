@@ -20,7 +20,7 @@ DAY_MS = 24 * 3600 * 1000
 def test_a_slow_disk(node: int, effect: str) -> None:
     sync = {"typical_ms": 300.4, "since_ms": NOW_MS - 61_000}
     findings = findings_by_code(observed(node, answer(node, consensus={"sync": sync}), host="vault1"))
-    assert findings["slow_disk"].message(NOW_MS) == f"The disk of node{node} takes 300 ms a sync (for 1m01s); {effect}"
+    assert findings["slow_disk"].message(NOW_MS) == f"The disk of node{node} takes 300 ms per sync (for 1m01s); {effect}"
     assert findings["slow_disk"].remedy.host == "vault1"
     assert findings_by_code(observed(1, answer(1, consensus={"sync": sync | {"since_ms": None}}))) == {}
 
@@ -35,7 +35,7 @@ def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_
 def test_durations_are_corrected_to_the_observers_clock() -> None:
     sync = {"typical_ms": 1234, "since_ms": NOW_MS - 61_000 + 4_000}
     finding = findings_by_code(observed(1, answer(1, consensus={"sync": sync}), clock_ahead_ms=4_000))["slow_disk"]
-    assert finding.message(NOW_MS).startswith("The disk of node1 takes 1230 ms a sync (for 1m01s)")
+    assert finding.message(NOW_MS).startswith("The disk of node1 takes 1230 ms per sync (for 1m01s)")
 
 
 def test_a_full_disk_and_one_that_is_filling_up() -> None:

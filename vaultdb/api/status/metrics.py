@@ -41,106 +41,111 @@ class MetricField(NamedTuple):
 
 METRIC_FIELDS = (
     MetricField("vaultdb_ready", "ready", "1 while this node answers linearizable reads, else 0."),
-    MetricField("vaultdb_unready_seconds", "not_ready_ms", "For how long it has not; missing while it does.", _MS),
+    MetricField("vaultdb_unready_seconds", "not_ready_ms",
+        "How long this node has been unable to serve linearizable reads. Absent while it is ready.", _MS),
     # Consensus.
-    MetricField("vaultdb_term", "term", "The Raft term that this node is in."),
+    MetricField("vaultdb_term", "term", "This node's current Raft term."),
     MetricField("vaultdb_commit_index", "commit_index", "The last log entry that this node knows to be committed."),
     MetricField("vaultdb_last_index", "consensus.last_index", "The last entry in this node's log."),
-    MetricField("vaultdb_admitted", "consensus.admitted", "0 while the cluster does not listen to this node, else 1."),
+    MetricField("vaultdb_admitted", "consensus.admitted",
+        "1 if the other nodes accept this node as a member, or 0 if they exclude it."),
     MetricField("vaultdb_leader_changes_total", "consensus.counters.leader_changes_total",
-        "Times that this node learnt of a new leader."),
+        "Leader changes that this node has seen."),
     MetricField("vaultdb_proposals_refused_total", "consensus.counters.proposals_refused_total",
-        "Refusals by consensus, each of all writes or reads that arrived in the same moment."),
+        "Batches of writes or reads that the consensus process refused."),
     MetricField("vaultdb_proposals_resent_total", "consensus.counters.proposals_resent_total",
-        "Proposals that went to another leader, because the one before had lost them."),
+        "Batches of writes that were sent again because a change of leader had discarded them."),
     MetricField("vaultdb_read_lease", "consensus.read_lease.held",
-        "1 while this node holds a lease, with which it answers linearizable reads by itself, else 0."),
+        "1 while this node holds a lease that lets it serve linearizable reads locally, else 0."),
     MetricField("vaultdb_lease_waits_total", "consensus.counters.lease_waits_total",
-        "Times that this node, as the leader, held up writes until the read lease of a silent node ran out."),
-    MetricField("vaultdb_log_bytes", "consensus.log_bytes", "Bytes of the write-ahead log on the disk."),
+        "Times that this node, as leader, delayed writes until an unresponsive node's read lease expired."),
+    MetricField("vaultdb_log_bytes", "consensus.log_bytes", "The size of the write-ahead log on disk."),
     MetricField("vaultdb_uncommitted_bytes", "consensus.uncommitted_bytes",
-        "Bytes of entries that are not committed yet."),
+        "The size of the log entries that are not committed yet."),
     MetricField("vaultdb_snapshots_received_total", "consensus.counters.snapshots_received_total",
-        "Snapshots that other nodes brought, because this one was too far behind."),
+        "Snapshots that this node received because it had fallen too far behind."),
     MetricField("vaultdb_snapshot_sent_bytes_total", "consensus.counters.snapshot_bytes_sent_total",
         "Bytes of snapshots that were sent to other nodes."),
     # Disk.
     MetricField("vaultdb_disk_free_bytes", "consensus.disk_free_bytes",
         "Free bytes on the disk of the data directory."),
     MetricField("vaultdb_disk_full", "consensus.disk_full",
-        "1 while writes are refused because less than the reserve is free."),
+        "1 while writes are refused because free disk space is below `disk.reserve_bytes`, else 0."),
     MetricField("vaultdb_log_sync_seconds", "consensus.sync.typical_ms",
-        "The median time of the last syncs of the write-ahead log.", _MS),
+        "The median duration of recent syncs of the write-ahead log.", _MS),
     # Storage.
-    MetricField("vaultdb_applied_index", "applied_index", "The last log entry that this node has executed."),
+    MetricField("vaultdb_applied_index", "applied_index", "The last log entry that this node has applied."),
     MetricField("vaultdb_revision", "revision", "The revision of this node's data."),
     MetricField("vaultdb_log_time_seconds", "storage.clock_ms",
-        "The log time, by which keys expire, in Unix time.", _MS),
-    MetricField("vaultdb_keys", "storage.keys_estimate", "Keys in the database. With more than 16,384, an estimate."),
-    MetricField("vaultdb_database_bytes", "storage.rocksdb.sst_bytes", "Bytes of the database's files."),
-    MetricField("vaultdb_kept_changes", "storage.retention.rows", "Changes that are kept by rules of retention."),
-    MetricField("vaultdb_kept_changes_bytes", "storage.retention.bytes", "Their bytes, before they are compressed."),
+        "The cluster's clock for key expiry, in Unix time.", _MS),
+    MetricField("vaultdb_keys", "storage.keys_estimate", "The number of keys. Above 16,384, it may be an estimate."),
+    MetricField("vaultdb_database_bytes", "storage.rocksdb.sst_bytes", "The size of the database files."),
+    MetricField("vaultdb_kept_changes", "storage.retention.rows", "Past changes that retention rules currently keep."),
+    MetricField("vaultdb_kept_changes_bytes", "storage.retention.bytes",
+        "The uncompressed size of the past changes that retention rules keep."),
     MetricField("vaultdb_kept_changes_removed_total", "storage.retention.removed_total",
-        "Changes that were removed because no rule of retention keeps them any more."),
+        "Past changes that were removed because no retention rule required them any longer."),
     MetricField("vaultdb_compaction_pending_bytes", "storage.rocksdb.pending_compaction_bytes",
-        "Bytes that RocksDB has yet to merge."),
+        "Bytes that RocksDB still has to compact."),
     MetricField("vaultdb_write_stall_seconds_total", "storage.rocksdb.write_stall_us",
-        "Time for which RocksDB held up writes, since the database was opened.", _US),
-    MetricField("vaultdb_takes_writes", "storage.takes_writes", "0 while committed entries wait for RocksDB, else 1."),
+        "The time for which RocksDB has stalled writes since the database was opened.", _US),
+    MetricField("vaultdb_takes_writes", "storage.takes_writes",
+        "1 while RocksDB accepts writes, or 0 while committed writes have to wait for it."),
     MetricField("vaultdb_compaction_paused", "storage.compaction_paused",
-        "1 while the disk has no room to merge files, else 0."),
+        "1 while compaction is paused for lack of disk space, else 0."),
     MetricField("vaultdb_commands_total", "storage.counters.commands_total",
-        "Commands executed here, of all nodes' clients."),
+        "Write commands applied on this node, including those that other nodes received."),
     MetricField("vaultdb_keys_written_total", "storage.counters.keys_written_total",
-        "Keys written here, for all nodes' clients."),
-    MetricField("vaultdb_keys_deleted_total", "storage.counters.keys_deleted_total", "Keys deleted or expired here."),
+        "Keys written on this node, including writes that other nodes received."),
+    MetricField("vaultdb_keys_deleted_total", "storage.counters.keys_deleted_total",
+        "Keys deleted or expired on this node."),
     # The node.
     MetricField("vaultdb_starts_last_hour", "starts.last_hour", "How often this node was started in the last hour."),
     MetricField("vaultdb_certificate_end_seconds", "api.machine.certificate.ends_ms",
-        "Until when callers accept this node's certificate, in Unix time.", _MS),
+        "When this node's TLS certificate expires, in Unix time.", _MS),
     MetricField("vaultdb_backup_time_seconds", "api.machine.backup.created_ms",
         "When the newest verified backup was made, in Unix time; 0 if there is none.", _MS),
     MetricField("vaultdb_archive_lag_seconds", "consensus.archive.lag_ms",
-        "The age of the last moment that the archive is known to have.", _MS),
+        "The age of the latest point in time that can be restored from the archive.", _MS),
     MetricField("vaultdb_archive_base_time_seconds", "consensus.archive.report.base_ms",
-        "When the archive's last base was taken, in Unix time; 0 if there is none.", _MS),
+        "When the archive's last base backup was taken, in Unix time; 0 if there is none.", _MS),
     MetricField("vaultdb_archive_check_time_seconds", "consensus.archive.report.check_ms",
         "When the archive last passed a restore check, in Unix time; 0 if it has not.", _MS),
     # The api.
-    MetricField("vaultdb_writes_total", "api.writes_total", "Writes by this node's clients that succeeded."),
-    MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
+    MetricField("vaultdb_writes_total", "api.writes_total", "Successful writes by this node's clients."),
+    MetricField("vaultdb_reads_total", "api.reads_total", "Key reads requested by this node's clients."),
     MetricField("vaultdb_cached_reads_total", "api.cached_reads",
-        "Reads of one key that the api answered from the cache."),
+        "Key reads that the api process served from the cache."),
     MetricField("vaultdb_local_reads_total", "api.local_reads",
-        "Linearizable reads of one key that the api answered by its lease, without asking the leader."),
+        "Linearizable key reads that this node served under its lease, without contacting another node."),
     MetricField("vaultdb_slow_requests_total", "api.slow_total", "Requests that took at least `api.slow_request_ms`."),
-    MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are in progress."),
+    MetricField("vaultdb_operations", "api.operations", "Reads and writes in progress."),
     MetricField("vaultdb_watches", "api.watches", "Open watches."),
     MetricField("vaultdb_scans", "api.scans", "Scans that are being streamed."),
     MetricField("vaultdb_connections", "api.connections", "Open HTTP connections."),
-    MetricField("vaultdb_redis_connections", "api.redis.connections", "Open connections of Redis' clients."),
-    MetricField("vaultdb_redis_commands_total", "api.redis.commands_total", "Commands answered to Redis' clients."),
-    MetricField("vaultdb_outbox_bytes", "api.outbox_bytes", "Bytes of writes that have no answer yet."),
+    MetricField("vaultdb_redis_connections", "api.redis.connections", "Open Redis protocol connections."),
+    MetricField("vaultdb_redis_commands_total", "api.redis.commands_total", "Redis protocol commands processed."),
+    MetricField("vaultdb_outbox_bytes", "api.outbox_bytes", "The size of the writes that are waiting for a result."),
     MetricField("vaultdb_time_seconds", "api.time_ms", "This node's clock, in Unix time.", _MS),
 )  # fmt: skip
 
 TOKEN_METRICS = {
-    "requests_total": "Requests with this token, over both protocols.",
-    "write_requests_total": "Those of its requests that write.",
-    "errors_total": "Those that failed, other than refused ones and reads of missing keys.",
-    "refused_total": "Those that were refused because of a limit, overload, a full disk or a missing leader.",
-    "received_bytes_total": "Bytes that its clients sent.",
-    "sent_bytes_total": "Bytes that were sent to its clients.",
-    "connections": "Its open connections.",
+    "requests_total": "Requests by token, over HTTP and the Redis protocol.",
+    "write_requests_total": "Write requests by token.",
+    "errors_total": "Failed requests by token, excluding refused requests and reads of missing keys.",
+    "refused_total": "Requests refused because of a limit, overload, a full disk or a missing leader, by token.",
+    "received_bytes_total": "Bytes received from clients, by token.",
+    "sent_bytes_total": "Bytes sent to clients, by token.",
+    "connections": "Open connections by token.",
 }
 """The help texts of the metrics by token, by their names in `api.tokens`."""
 
 HISTOGRAMS = {
-    "write_queued": "From the api until a write is in a log entry or on its way to the leader: at the node asked.",
-    "write_synced": "From the making of a write's log entry until it is on the leader's disk: at the leader.",
-    "write_replicated": "From the making of a write's log entry until it is on a majority's disks: at the leader.",
-    "write_applied": "Execution of a write, until it is in the database: at the node asked.",
-    "write_answered": "From a write's arrival until its answer, whatever that says: at the node asked.",
+    "write_queued": "The time from a write's arrival at this node until it is logged or forwarded to the leader.",
+    "write_synced": "On the leader, the time from creating a write's log entry until it is synced to the local disk.",
+    "write_replicated": "On the leader, the time from creating a write's log entry until a majority has it on disk.",
+    "write_applied": "The time taken to apply a write to the database, on the node that received the request.",
+    "write_answered": "The time from a write's arrival at this node until its result is known, including failures.",
 }
 """The help texts of the latency histograms, by their names in each process's `times`."""
 
@@ -156,7 +161,9 @@ class _StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status = self._status
-        yield _metric("vaultdb_node_info", "1; the labels say which node this is.", [_identity(status)])
+        yield _metric(
+            "vaultdb_node_info", "Always 1. The labels identify the node and its release.", [_identity(status)]
+        )
         for field in METRIC_FIELDS:
             value = _field(status, field.path)
             if value is not None:
@@ -198,7 +205,7 @@ def _findings(status: Fields) -> Iterator[Metric]:
     )
     yield _metric(
         "vaultdb_finding",
-        "1 for each finding that this node has without asking the others; see docs/operating/health.md.",
+        "1 for each health problem that this node detects locally; see docs/operating/health.md.",
         [({"code": one.code, "severity": one.severity, "member": one.node, "part": one.part}, 1) for one in findings],
     )
     names = {row["id"]: row["name"] or str(row["id"]) for row in _field(status, "consensus.membership.members") or ()}
@@ -209,12 +216,12 @@ def _findings(status: Fields) -> Iterator[Metric]:
     ]
     yield _metric(
         "vaultdb_link_round_trip_seconds",
-        "The time of a round trip to each member.",
+        "The network round-trip time to each member.",
         [(labels, link["round_trip_ms"] * _MS) for labels, link in links],
     )
     yield _metric(
         "vaultdb_link_lost_ratio",
-        "The share of the packets to each member that were lost lately.",
+        "The fraction of recent packets to each member that were lost.",
         [(labels, link["lost_percent"] / 100) for labels, link in links],
     )
 
@@ -225,7 +232,7 @@ def _cluster(status: Fields) -> Iterator[Metric]:
     if role is None:
         return
     yield _metric(
-        "vaultdb_role", "1 for the part that this node has in Raft.", [({"role": r}, r == role) for r in _ROLES]
+        "vaultdb_role", "1 for this node's current Raft role, else 0.", [({"role": r}, r == role) for r in _ROLES]
     )
     has_leader = status.get("leader_id") is not None
     yield _metric("vaultdb_has_leader", "1 while this node knows a leader, else 0.", [({}, has_leader)])
@@ -241,7 +248,7 @@ def _cluster(status: Fields) -> Iterator[Metric]:
     last_index = _field(status, "consensus.last_index")
     yield _metric(
         "vaultdb_member_lag_entries",
-        "Log entries that the leader has and a member has not confirmed; only the leader tells.",
+        "Log entries that each member has not acknowledged yet. Only the leader reports this.",
         [(labels, last_index - row["match_index"]) for labels, row in rows if row["match_index"] is not None],
     )
 
@@ -249,13 +256,13 @@ def _cluster(status: Fields) -> Iterator[Metric]:
 def _processes(status: Fields) -> Iterator[Metric]:
     yield _metric(
         "vaultdb_process_answers",
-        "1 for each process that reported its figures in time; those of the others are missing here.",
+        "1 if the process reported its status in time. If 0, its metrics are missing from this scrape.",
         [({"process": name}, status.get(name) is not None) for name in ("consensus", "storage")],
     )
     rows = [({"process": row["name"]}, row) for row in status.get("processes") or ()]
     yield _metric(
         "vaultdb_process_restarts_total",
-        "Times that the supervisor started a process again.",
+        "Times that the supervisor has restarted each process.",
         [(labels, row["restarts"]) for labels, row in rows if "restarts" in row],
     )
     yield _metric(
@@ -265,7 +272,7 @@ def _processes(status: Fields) -> Iterator[Metric]:
     )
     yield _metric(
         "vaultdb_process_resident_memory_bytes",
-        "Memory that a process has in use, with what it shares with others.",
+        "The resident memory of each process, including shared memory.",
         [(labels, row["rss_bytes"]) for labels, row in rows if "rss_bytes" in row],
     )
 
@@ -275,7 +282,7 @@ def _requests(status: Fields) -> Iterator[Metric]:
     http = {name: count - redis.get(name, 0) for name, count in (_field(status, "api.requests_total") or {}).items()}
     yield _metric(
         "vaultdb_requests_total",
-        "Requests by protocol and outcome: refused ones were turned away before they reached a route or command.",
+        "Requests by protocol and outcome. `refused` counts those rejected before reaching a route or command.",
         [
             ({"protocol": protocol, "outcome": name}, count)
             for protocol, outcomes in (("http", http), ("redis", redis))
@@ -283,7 +290,7 @@ def _requests(status: Fields) -> Iterator[Metric]:
         ],
     )
     samples = [({"outcome": name}, count) for name, count in http.items()]
-    yield _metric("vaultdb_http_requests_total", "The same for HTTP alone.", samples)
+    yield _metric("vaultdb_http_requests_total", "HTTP requests by outcome.", samples)
     tokens = (_field(status, "api.tokens") or {}).items()
     for name, description in TOKEN_METRICS.items():
         yield _metric(f"vaultdb_token_{name}", description, [({"token": token}, row[name]) for token, row in tokens])
@@ -300,7 +307,7 @@ def _times(status: Fields) -> Iterator[Metric]:
             yield metric
     reads = HistogramMetricFamily(
         "vaultdb_read_seconds",
-        "From the arrival of a read of one key until its answer, whatever that says, by consistency level.",
+        "The latency of key reads by consistency level, including failed reads.",
         labels=["level"],
     )
     for level in LEVELS:

@@ -208,8 +208,8 @@ def decode_segment(payload: memoryview) -> SegmentHeader | None:
         return None
     if fields[0] > versions.NEWEST.log:
         raise WrongRelease(
-            f"the log is of format version {fields[0]}, and this program knows {versions.NEWEST.log}:"
-            " install the release that wrote it"
+            f"the log has format version {fields[0]}, but this release supports only versions up to"
+            f" {versions.NEWEST.log}; install the release that wrote it"
         )
     if fields[0] >= VERSION and len(fields) == len(SegmentHeader._fields):
         return SegmentHeader(*fields)

@@ -53,7 +53,9 @@ def check_segment(path: Path, number: int) -> Iterator[int]:
 
 
 def _damaged(path: Path, offset: int) -> CorruptData:
-    return CorruptData(f"log segment {path.name} is damaged at offset {offset}, in data that was durable")
+    return CorruptData(
+        f"log segment {path.name} is damaged at offset {offset}, in data that was already synced to disk"
+    )
 
 
 class LogScrub:
@@ -100,7 +102,11 @@ class LogScrub:
                 self._pass()
                 self._pause(self._pass_interval_ns - (monotonic_ns() - started_ns))
         except Exception as error:  # noqa: BLE001 - the loop must hear of whatever ends this thread
-            self._failure = error if isinstance(error, VaultError) else IoFailed(f"the log's scrub failed: {error!r}")
+            self._failure = (
+                error
+                if isinstance(error, VaultError)
+                else IoFailed(f"the background check of the log failed: {error!r}")
+            )
 
     def _pass(self) -> None:
         for number in segment_numbers(self._directory)[:-1]:

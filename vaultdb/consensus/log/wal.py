@@ -217,7 +217,7 @@ class WriteAheadLog:
                     for _, (term, kind, offset, length, crc) in locations:
                         payload = os.pread(file.fileno(), length, offset)
                         if len(payload) != length or fmt.crc_of(payload) != crc:
-                            fault = f"does not hold what was written to it at offset {offset}"
+                            fault = f"is damaged at offset {offset}: the record differs from what was written"
                             raise CorruptData(f"log segment {number} {fault}")
                         found.append(Entry(term, first + len(found), kind, payload))
             except OSError as error:
@@ -283,8 +283,8 @@ class WriteAheadLog:
         if not self.base_index < first_index <= self.last_index + 1:
             fault = _ReachesBelowBase if first_index <= self.base_index else CorruptData
             raise fault(
-                f"log segment {segment.header.number} continues at index {first_index},"
-                f" but the log is ({self.base_index}, {self.last_index}]"
+                f"log segment {segment.header.number} continues at index {first_index}, which does not fit the range"
+                f" of the log, ({self.base_index}, {self.last_index}]"
             )
         segment.overwrites_base |= first_index <= segment.header.base_index
         self._memberships.replace(first_index, memberships)
@@ -343,13 +343,16 @@ class WriteAheadLog:
         headers = self._read_headers(numbers)
         log_ids = {header.log_id for header, _ in headers.values() if header.version != fmt.VERSION_1}
         if len(log_ids) > 1:
-            raise CorruptData(f"the log in {self._directory} is mixed from {len(log_ids)} logs of this node")
+            raise CorruptData(
+                f"the log in {self._directory} is mixed: its segments come from {len(log_ids)} different logs of this"
+                " node"
+            )
         self.log_id = log_ids.pop() if log_ids else new_log_id()
         self._read_segments(headers)
         if self.hard_state.commit > self.last_index:
             raise CorruptData(
-                f"the log in {self._directory} ends at index {self.last_index},"
-                f" but {self.hard_state.commit} was committed"
+                f"the log in {self._directory} ends at index {self.last_index}, but entries up to"
+                f" {self.hard_state.commit} were committed"
             )
         obsolete = [number for number in numbers if number < min(headers)]
         last = self._segments[-1].header
@@ -409,7 +412,9 @@ class WriteAheadLog:
             last, end = start, after
             self._heartbeat()
         if end < len(data) and (not is_last or self._has_later_record(data, header, end)):
-            raise CorruptData(f"log segment {path.name} is damaged at offset {end}, in data that was durable")
+            raise CorruptData(
+                f"log segment {path.name} is damaged at offset {end}, in data that was already synced to disk"
+            )
         if is_last:
             self.cut_bytes = len(bytes(data[end:]).rstrip(b"\0"))
             make_durable(path, bytes(data[last:end]), last)
@@ -420,7 +425,8 @@ class WriteAheadLog:
             self._begin_with(header)
         elif header.base_index > self.last_index:
             raise CorruptData(
-                f"log segment {header.number} follows index {header.base_index}; the log ends at {self.last_index}"
+                f"log segment {header.number} starts after index {header.base_index}, but the preceding segments end"
+                f" at index {self.last_index}"
             )
         else:
             if self._segments[-1].header.version < header.version:

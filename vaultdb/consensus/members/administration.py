@@ -135,7 +135,7 @@ class AdminRequests:
         elif operation == VERSIONS:
             self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._upgrade_status().document()])
         elif operation not in (MEMBERS, CHANGE, TRANSFER, UPGRADE):
-            raise BadRequest(f"{operation!r} is no operation on the members")
+            raise BadRequest(f"unknown membership operation {operation!r}")
         elif operation == UPGRADE and (upgrade_status := self._upgrade_status()).obstacles:
             self._replies.refuse(
                 instance_id, batch, _not_yet(upgrade_status)
@@ -213,7 +213,10 @@ class AdminRequests:
             if raft.leader == request.argument or (request.argument == NOBODY and raft.leader != request.leader):
                 self._complete(request, {"leader": raft.leader, "term": raft.term})
             else:
-                self._refuse(request, ChangeRefused(f"node {raft.leader} leads since, which was not asked for"))
+                self._refuse(
+                    request,
+                    ChangeRefused(f"the leadership transfer failed: node {raft.leader} was elected instead; try again"),
+                )
             return True
         return False
 
@@ -238,7 +241,7 @@ class AdminRequests:
             elif request.operation == TRANSFER:
                 self._transfer(request, now_ns)
             else:
-                raise BadRequest(f"{request.operation!r} is no operation on the members")
+                raise BadRequest(f"unknown membership operation {request.operation!r}")
         except Rejected as error:
             self._refuse(request, error)
 
@@ -250,7 +253,9 @@ class AdminRequests:
             return  # the change in progress may be this one, so wait for its outcome
         if in_progress or raft.transferring != NOBODY:
             if now_ns >= request.refuse_at_ns:
-                raise ChangeRefused("another change of the members or of the leader is in progress")
+                raise ChangeRefused(
+                    "another membership change or leadership transfer is in progress; try again when it has finished"
+                )
             return
         if (request.is_retry or request.term) and changes.reuses_node_id(request.argument, view.roster):
             # It may have been executed and then undone. The node's log id would be retired, so it could never take
@@ -278,14 +283,14 @@ class AdminRequests:
     def _transfer(self, request: PendingAdminRequest, now_ns: int) -> None:
         raft, target = self._raft, request.argument
         if type(target) is not int:
-            raise BadRequest("leadership is handed over to a node id")
+            raise BadRequest("the target of a leadership transfer must be a node id")
         if target == self._id:
             self._complete(request, {"leader": self._id, "term": raft.term})
         elif request.term != raft.term or request.leader != self._id:
             raft.transfer_leadership(target)
             self._mark_sent(request, now_ns)
         elif raft.transferring == NOBODY:
-            raise Unavailable(f"leadership was not taken over in time; node {self._id} still leads")
+            raise Unavailable(f"the leadership transfer timed out; node {self._id} is still the leader")
 
     # Replies.
 
@@ -305,8 +310,8 @@ class AdminRequests:
 
 
 def _too_many() -> Busy:
-    return Busy(f"{REQUESTS_MAX} requests about the members wait already")
+    return Busy(f"too many membership requests are waiting (the limit is {REQUESTS_MAX}); try again later")
 
 
 def _not_yet(upgrade_status: UpgradeStatus) -> ChangeRefused:
-    return ChangeRefused("newer formats cannot be switched on yet: " + "; ".join(upgrade_status.obstacles))
+    return ChangeRefused("the cluster cannot be upgraded yet: " + "; ".join(upgrade_status.obstacles))

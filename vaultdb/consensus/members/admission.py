@@ -42,7 +42,8 @@ _SENDERS_MAX = 256
 _FORGET_AFTER_NS = 10 * NS_PER_S
 """A node that is ignored, or belongs to another cluster, is forgotten after this long without a message from it."""
 RECOVERY_HINT = (
-    "`vaultdb recover` continues from the data of one node, `vaultdb restore` from a backup (docs/operating/backup.md)"
+    "use `vaultdb recover` to continue from one node's data, or `vaultdb restore` to continue from a backup"
+    " (docs/operating/backup.md)"
 )
 """The advice for a cluster that has permanently lost a majority, and so can neither remove nor add members."""
 
@@ -343,21 +344,27 @@ class Admission:
     def _make_notice(self, assessment: _Assessment, sender: Sender) -> Notice:
         assert assessment.reason is not None
         node = f"node {sender.src}"
-        when_copied = "use the command `rebuild` on its machine"
+        when_copied = "run `vaultdb rebuild` on its machine"
         when_wiped = f"if its data is lost, {when_copied}"
         if self.has_lost_majority:
             when_copied = when_wiped = (
-                f"a majority of the voters is like that, so none can be removed or added: {RECOVERY_HINT}"
+                f"a majority of the voters has lost data, so members cannot be removed or added: {RECOVERY_HINT}"
             )
         message = {
-            ExclusionReason.OLD_COPY: f"{node} runs on an old copy of its data directory: it started at term"
-            f" {sender.start_term}, index {sender.start_index}, and had promised more; {when_copied}",
-            ExclusionReason.WIPED: f"{node} has another log (incarnation {log_id_text(sender.log_id)}) than the one"
-            f" that the cluster knows it by; {when_wiped}",
+            ExclusionReason.OLD_COPY: (
+                f"{node} runs on an old copy of its data directory: it started at term {sender.start_term}, index"
+                f" {sender.start_index}, which is behind what it had already acknowledged; {when_copied}"
+            ),
+            ExclusionReason.WIPED: (
+                f"{node} has a different log (incarnation {log_id_text(sender.log_id)}) from the one with which it"
+                f" joined the cluster; {when_wiped}"
+            ),
             ExclusionReason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data"
             " directory and add it again",
-            ExclusionReason.TOO_OLD: f"{node} runs a release that does not know {self._missing_versions(sender)},"
-            " which the cluster uses; install the release of the other nodes",
+            ExclusionReason.TOO_OLD: (
+                f"{node} runs a release that does not support {self._missing_versions(sender)}, which the cluster"
+                " uses; install the same release as on the other nodes"
+            ),
         }[assessment.reason]
         return Notice(sender.instance_id, self._index, assessment.reason, message)
 

@@ -50,19 +50,19 @@ def plan(
     if not roster.cluster_id:
         raise ChangeRefused("the cluster is still being formed; try again")
     if not isinstance(argument, list) or not argument:
-        raise BadRequest("a change of members is a list of at least one change")
+        raise BadRequest("a membership request must contain a list of at least one change")
     roster = pruned(roster, membership)
     changes: list[Change] = []
     for fields in argument:
         if not isinstance(fields, dict):
-            raise BadRequest("a change of a member is a map of fields")
+            raise BadRequest("each membership change must be an object")
         if fields.get("change") == _ADD:
             node, member = _new_member(fields, membership, roster)
             if node in listed and listed[node] != member._replace(keys=()):
                 where = hosts.with_port(listed[node].host, listed[node].http_port)
                 raise ChangeRefused(
-                    f"the leader's configuration has node {node} as {listed[node].name!r} at {where}: add it as that,"
-                    " under another id, or correct the configuration"
+                    f"the leader's configuration lists node {node} as {listed[node].name!r} at {where}; use that name"
+                    " and address, choose another id, or correct the configuration"
                 )
             roster = with_member(with_keys_unretired(roster, (*member.keys, *keys_of(member.name))), node, member)
             changes.append(Change(ChangeKind.LEARNER, node))
@@ -92,11 +92,11 @@ def reuses_node_id(argument: Any, roster: Roster) -> bool:
 def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> tuple[NodeId, RosterMember]:
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
     if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
-        taken = f"{', '.join(_ADDRESS_FIELDS)}, and perhaps an id and a public_key"
-        raise BadRequest(f'"{_ADD}" takes {taken}; it has {list(fields)}')
+        taken = f"{', '.join(_ADDRESS_FIELDS)}, and optionally id and public_key"
+        raise BadRequest(f'"{_ADD}" takes the fields {taken}, but got {list(fields)}')
     key = fields.get("public_key")
     if key is not None and not is_key(key):
-        raise BadRequest("the new member's public_key is no key: 32 bytes in base64")
+        raise BadRequest("the new member's public_key must be 32 bytes in base64")
     try:
         member = member_of(NodeAddress(id=node, **{name: fields[name] for name in _ADDRESS_FIELDS}))
     except ValidationError as error:
@@ -104,22 +104,24 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
         where = ".".join(map(str, fault["loc"]))
         raise BadRequest(f"the new member's {where}: {fault['msg']} (value {fault['input']!r})") from error
     if len(member.addresses) < len({"http", "peer", "native"}):
-        raise BadRequest(f"the ports of {member.name!r} must be three different ones")
+        raise BadRequest(f"the HTTP, peer and Redis ports of {member.name!r} must all be different")
     if member.host in _WILDCARDS:
-        raise BadRequest(f"the new member's host {member.host!r} is no address at which the others could reach it")
+        raise BadRequest(f"the new member's host {member.host!r} is not an address that other nodes can connect to")
     others = [known.host for known in roster.members.values()]
     if hosts.is_loopback(member.host) and others and not any(map(hosts.is_loopback, others)):
         raise BadRequest(
-            f"the new member's host {member.host!r} is reached from its own machine only, and the members are not on"
-            " loopback: say at which host they reach it (node --join takes --host)"
+            f"the new member's host {member.host!r} is a loopback address, which the other members cannot reach; give"
+            " a reachable address, for example with `vaultdb node --join ... --host HOST`"
         )
     if node in membership.nodes or node in roster.members:
-        raise ChangeRefused(f"node {node} is a member already")
+        raise ChangeRefused(f"node {node} is already a member")
     for other, known in roster.members.items():
         if known.name == member.name:
-            raise ChangeRefused(f"the name {member.name!r} is that of node {other}")
+            raise ChangeRefused(f"the name {member.name!r} is already used by node {other}")
         for host, port in sorted(known.addresses & member.addresses):
-            raise ChangeRefused(f"the address {hosts.with_port(host, port)} is that of node {other}, {known.name!r}")
+            raise ChangeRefused(
+                f"the address {hosts.with_port(host, port)} is already used by node {other}, {known.name!r}"
+            )
     if key is not None and roster.versions.peers >= PEERS_WITH_KEYS:
         member = member._replace(keys=(key,))
     return node, member
@@ -128,17 +130,19 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
 def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
     if kind is None or type(node) is not int or set(fields) != {"change", "id"}:
-        raise BadRequest(f"a change is {_ADD}, {', '.join(_KINDS)}, the latter with an id; it is {dict(fields)!r}")
+        raise BadRequest(
+            f"invalid membership change {dict(fields)!r}: expected {_ADD}, or one of {', '.join(_KINDS)} with an id"
+        )
     if node not in membership.nodes:
         raise NotFound(f"node {node} is not a member; the members are {list(membership.nodes)}")
     member = roster.members.get(node)
     if kind is ChangeKind.VOTER:
         if node in membership.voters:
-            raise ChangeRefused(f"node {node} is a voter already")
+            raise ChangeRefused(f"node {node} is already a voter")
         if member is None or not member.log_id:
-            raise ChangeNotYet(f"node {node} has not been heard yet")
+            raise ChangeNotYet(f"node {node} has not contacted the leader yet; check that it is running")
     if kind is ChangeKind.LEARNER and node in membership.learners:
-        raise ChangeRefused(f"node {node} is a learner already")
+        raise ChangeRefused(f"node {node} is already a learner")
     return Change(kind, node)
 
 

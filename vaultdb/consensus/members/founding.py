@@ -127,15 +127,18 @@ class FoundingDecision:
         if self.rejected_by and not any(self._cluster_ids.values()):
             others = ", ".join(self._names[node] for node in sorted(self.rejected_by))
             return (
-                f"{name} has no data, and is no member of a cluster: its key is unknown to {others};"
-                f" `vaultdb add {name}` makes it one. To found a cluster, copy the same `peers` file to all hosts"
+                f"{name} has no data and is not a member of a cluster: its key is unknown to {others}; add it with"
+                f" `vaultdb add {name}`. To create a new cluster, copy the same `peers` file to all hosts"
             )
         if cluster_id is not None:
             return (
-                f"{name} has no data, and is no member of the cluster that is there (id {cluster_id});"
-                f" `vaultdb add {name}` makes it one{self._recovery_hint}"
+                f"{name} has no data and is not a member of the existing cluster (id {cluster_id}); add it with"
+                f" `vaultdb add {name}`{self._recovery_hint}"
             )
         missing = ", ".join(self.silent)
         if self._is_majority:
-            return f"{name} has no data, and waits a while for {missing} before a cluster is founded"
-        return f"{name} has no data, and no cluster is founded before a majority answers; silent: {missing}"
+            return f"{name} has no data, and is waiting briefly for {missing} before it creates a new cluster"
+        return (
+            f"{name} has no data, and cannot create a cluster until a majority of the nodes responds; waiting for"
+            f" {missing}"
+        )

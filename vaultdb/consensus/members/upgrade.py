@@ -107,7 +107,7 @@ def upgrade_status(
         if newest == in_use:
             continue
         if program is None:
-            obstacles.append(f"{name} is not heard")
+            obstacles.append(f"{name} is not responding")
         elif lacking := versions.describe_unsupported(program.newest, newest):
-            obstacles.append(f"{name} runs a release that does not know {lacking}")
+            obstacles.append(f"{name} runs a release that does not support {lacking}")
     return UpgradeStatus(in_use, newest, obstacles, members)

@@ -150,10 +150,11 @@ class AddressBook:
             reached_at = next(iter(addresses))
             if configured is not None and configured not in addresses:
                 found[node] = (
-                    f"the configuration file of {self._name} has {name} at {configured}; it is reached at {reached_at}"
+                    f"the configuration file of {self._name} lists {name} at {configured}, but its actual address is"
+                    f" {reached_at}"
                 )
             elif advertised is not None and advertised not in addresses:
-                problem = f"the configuration file of {name} has itself at {advertised}"
+                problem = f"the configuration file of {name} gives its own address as {advertised}"
                 found[node] = f"{problem}; {self._name} reaches it at {reached_at}"
         return found
 

@@ -22,7 +22,7 @@ _RECONNECT_GRACE_NS = 5 * NS_PER_S
 
 Such a peer has only restarted, or has tried an old key first.
 """
-_NO_CURVE = "it does not speak CURVE, or not with the key of this node"
+_NO_CURVE = "the caller does not use CURVE encryption, or has the wrong public key for this node"
 
 
 class PeerAuthenticator:
@@ -55,7 +55,12 @@ class PeerAuthenticator:
                 name = self._keys.owner(request.key)
                 sockets.answer_admission(self._zap_socket, request, name)
                 if name is None:
-                    self._refuse(request.address, "its key is not known here", now_ns, key=encode_key(request.key))
+                    self._refuse(
+                        request.address,
+                        "the caller's public key is unknown to this node",
+                        now_ns,
+                        key=encode_key(request.key),
+                    )
                 for address in (request.address, sockets.UNKNOWN_ADDRESS):
                     self._aborted_ns.pop(address, None)
             self._waiter.note_send(self._zap_socket)

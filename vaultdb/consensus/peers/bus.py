@@ -321,11 +321,11 @@ class PeerBus:
         link.is_refused = True
         if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
             self.rejected_by.add(peer)
-            why = "it does not know the key of this node"
+            why = "the peer does not know the key of this node"
         elif self._keys is None:
-            why = "it speaks with encryption, for which this node has no key"
+            why = "the peer requires encryption, but this node has no key"
         else:
-            why = "it has another key than is known here, or none"
+            why = "the peer does not use encryption, or its key differs from the one that this node expects"
         self._refusal_condition.report(True, monotonic_ns(), peer, peer=peer, address=str(link.resolved), why=why)
         return False
 

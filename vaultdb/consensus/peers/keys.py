@@ -51,7 +51,9 @@ class PeerKeys:
         """The key with which each peer was last reached."""
         if self._public not in self._file_keys.get(node.name, ()):
             line = f"{node.name} {encode_key(self._public)}"
-            raise ConfigInvalid(str(self._path), [f"lacks the line of the key in {secret_path}: {line}"])
+            raise ConfigInvalid(
+                str(self._path), [f"does not list the public key that belongs to {secret_path}; add this line: {line}"]
+            )
         self._rebuild_index()
 
     @property
@@ -170,7 +172,7 @@ def read_keys(path: Path) -> dict[str, tuple[bytes, ...]]:
             name, text = words
             found[name] = (*found.get(name, ()), _decode_key(text))
         except ValueError:
-            faults.append(f"line {number} is not a name and a key")
+            faults.append(f"line {number} must contain a node name and a public key")
     if faults or not found:
         raise ConfigInvalid(str(path), faults or ["has no keys"])
     return found
@@ -194,7 +196,7 @@ def _read_text(path: Path) -> str:
     except OSError as error:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
-        raise ConfigInvalid(str(path), ["is no text"]) from error
+        raise ConfigInvalid(str(path), ["is not a UTF-8 text file"]) from error
 
 
 def _parse_key(text: str, source: str) -> bytes:
@@ -211,5 +213,5 @@ def _decode_key(text: str) -> bytes:
     except binascii.Error as error:
         raise ValueError(str(error)) from error
     if len(key) != KEY_BYTES:
-        raise ValueError("a key of another length")
+        raise ValueError("the key has the wrong length")
     return key

@@ -120,10 +120,10 @@ def parse(context: str) -> Roster:
         members = {int(node): _member(member) for node, member in fields.pop("members").items()}
         cluster_id, next_id, retired = fields.pop("cluster_id"), fields.pop("next_id"), tuple(fields.pop("retired"))
     except (ValueError, TypeError, AttributeError, KeyError) as error:
-        raise CorruptData(f"the context of a membership in the log is no roster: {error!r}") from error
+        raise CorruptData(f"a member list in the log cannot be decoded: {error!r}") from error
     types = (type(cluster_id), type(next_id), *map(type, retired))
     if fields or not cluster_id or types != (str, int, *[str] * len(retired)):
-        raise CorruptData("the context of a membership in the log is no roster of a version known here")
+        raise CorruptData("a member list in the log is malformed or has an unsupported format version")
     return Roster(cluster_id, next_id, members, retired, in_use)
 
 
@@ -132,7 +132,7 @@ def versions_of(context: str) -> Versions:
     try:
         return versions.in_use(json.loads(context).get("versions", {})) if context else versions.FIRST
     except (ValueError, AttributeError) as error:
-        raise CorruptData(f"the context of a membership in the log is no roster: {error!r}") from error
+        raise CorruptData(f"a member list in the log is malformed: {error!r}") from error
 
 
 def _fields_of(member: RosterMember) -> dict[str, Any]:
@@ -149,7 +149,7 @@ def _member(fields: Any) -> RosterMember:
     keys = fields.get("keys", [])
     member = RosterMember(**address, log_id=fields.get("incarnation", ""), keys=tuple(keys))
     if (type(keys), *map(type, member)) != (list, *_MEMBER_TYPES) or not all(type(key) is str for key in keys):
-        raise ValueError(f"{fields!r} is no member")
+        raise ValueError(f"invalid member record {fields!r}")
     return member
 
 

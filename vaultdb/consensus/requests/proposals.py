@@ -89,7 +89,10 @@ class ProposalTable:
         `parked_bytes_max`.
         """
         if self._parked_bytes + len(payload) > self._parked_bytes_max:
-            raise Busy(f"{self._parked_bytes} bytes wait for a leader; the limit is {self._parked_bytes_max}")
+            raise Busy(
+                f"{self._parked_bytes} bytes of writes are already waiting for a leader, and the limit is"
+                f" {self._parked_bytes_max}; try again later"
+            )
         proposal = PendingProposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
         self._all[key] = proposal
         self._park(proposal)

@@ -103,7 +103,9 @@ class PendingReads:
         Raises Busy if READS_WAITING_MAX requests are already waiting.
         """
         if len(self) >= limits.READS_WAITING_MAX:
-            raise Busy(f"{limits.READS_WAITING_MAX} reads wait for a read index already")
+            raise Busy(
+                f"too many reads are waiting for the leader (the limit is {limits.READS_WAITING_MAX}); try again later"
+            )
         wait_ns = self._wait_ns
         if max_staleness_ms >= 0:
             wait_ns = min(wait_ns, max_staleness_ms * NS_PER_MS)
@@ -218,7 +220,9 @@ class ReadIndexService:
         for request in self._pending.expire(now_ns):
             error: Rejected = Unavailable(unavailable_reason())
             if request.is_bounded:
-                error = TooStale(f"no leader confirmed a newer state: {error}")
+                error = TooStale(
+                    f"this node's data may be too stale, and no leader confirmed that it is current: {error}"
+                )
             self._replies.refuse(request.instance_id, request.batch, error)
 
     def _answer_bounded(self, now_ns: int, boot_ns: int, *, may_request: bool) -> None:
@@ -265,6 +269,8 @@ class ReadIndexService:
         if confirmed is not None and age_ms is not None and age_ms <= request.max_staleness_ms:
             self._replies.send([ipc.READ_STATE, instance_id, batch, confirmed.index, age_ms])
             return
-        detail = "no leader has confirmed any" if age_ms is None else f"what a leader confirmed last is {age_ms} ms old"
-        error = TooStale(f"the state may be older than {request.max_staleness_ms} ms: {detail}")
+        detail = "no leader has confirmed it yet" if age_ms is None else f"a leader last confirmed it {age_ms} ms ago"
+        error = TooStale(
+            f"this node's data may be older than {request.max_staleness_ms} ms: {detail}; try another node"
+        )
         self._replies.refuse(instance_id, batch, error)

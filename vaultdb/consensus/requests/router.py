@@ -42,8 +42,10 @@ This is longer than the interval between calls of `expire`, so that a refused pr
 again.
 """
 _REFUSALS: dict[int, Callable[[], Rejected]] = {
-    REFUSED_BUSY: lambda: Busy("the leader holds as many uncommitted bytes as it may"),
-    REFUSED_FULL: lambda: InsufficientStorage("the disks of the leader or of too many nodes are full"),
+    REFUSED_BUSY: lambda: Busy("the leader has reached its limit of uncommitted writes; try again later"),
+    REFUSED_FULL: lambda: InsufficientStorage(
+        "the disk is full on the leader or on too many other nodes; free some disk space"
+    ),
 }
 
 

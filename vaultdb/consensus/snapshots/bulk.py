@@ -92,7 +92,9 @@ class BulkConnection:
                 if piece is None or (piece.file, piece.offset) != (file, position):
                     continue  # a duplicate, after a retry
                 if not 0 < len(piece.data) <= end - position or crc32c(piece.data) != piece.crc:
-                    raise BulkFailed(f"a piece of {self._source.manifest.files[file].name} came damaged")
+                    raise BulkFailed(
+                        f"a part of the snapshot file {self._source.manifest.files[file].name} was damaged in transit"
+                    )
                 position += len(piece.data)
                 received_ns = requested_ns = monotonic_ns()
                 yield piece
@@ -134,5 +136,5 @@ class BulkConnection:
         if answer.snapshot != self._source.snapshot:
             return None
         if isinstance(answer, SnapshotGone):
-            raise BulkFailed(f"node {self._source.peer} has not got it any more")
+            raise BulkFailed(f"node {self._source.peer} no longer has the snapshot")
         return answer

@@ -92,12 +92,12 @@ class SnapshotFetcher:
             self._fetch()
             result = FetchResult(snapshot)
         except FetchStopped:
-            result = FetchResult(snapshot, "it was stopped", was_stopped=True)
+            result = FetchResult(snapshot, "the snapshot transfer was stopped", was_stopped=True)
         except BulkFailed as error:
             result = FetchResult(snapshot, str(error))
         except OSError as error:
             self._states.discard(snapshot)  # now, so that no later transfer or process reuses the files
-            result = FetchResult(snapshot, f"it cannot be written: {error.strerror}", is_unusable=True)
+            result = FetchResult(snapshot, f"the snapshot cannot be written: {error.strerror}", is_unusable=True)
         except Exception as error:  # noqa: BLE001 - the loop must hear of whatever ends this thread
             result = FetchResult(snapshot, repr(error))
         self._results.put(result)
@@ -115,7 +115,9 @@ class SnapshotFetcher:
                     (path / file.name).unlink()
                     self.bytes_done = before
                 else:
-                    raise BulkFailed(f"{file.name} came with another checksum than its manifest says")
+                    raise BulkFailed(
+                        f"the checksum of the received file {file.name} does not match the snapshot's manifest"
+                    )
                 reach("snapshot.received.file")
         self._states.complete(source.snapshot)
 
@@ -123,7 +125,11 @@ class SnapshotFetcher:
         """Raises OSError when `missing_bytes` more would not leave the reserve free."""
         free = free_bytes(self._path)
         if free - missing_bytes < self._reserve_bytes:
-            raise OSError(errno.ENOSPC, f"{missing_bytes >> 20} MiB are to come, {free >> 20} MiB are free")
+            raise OSError(
+                errno.ENOSPC,
+                f"the snapshot needs another {missing_bytes >> 20} MiB of disk space, but only {free >> 20} MiB are"
+                " free",
+            )
 
     def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:
         """Fetch the missing part of `file` to `path`, and sync it."""

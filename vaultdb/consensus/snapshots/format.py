@@ -79,4 +79,4 @@ def decode_answer(frames: list[bytes]) -> Piece | SnapshotGone:
         case [[version, kind, str(snapshot)], []] if version == VERSION and kind == GONE:
             return SnapshotGone(snapshot)
         case _:
-            raise BadRequest("not an answer on a bulk connection of a version known here")
+            raise BadRequest("a reply in a snapshot transfer is malformed or has an unsupported format version")

@@ -52,7 +52,9 @@ class SnapshotInstaller:
         self._number = 0
         reach("snapshot.log.begun")
         if not self._request_install():
-            raise BrokenInvariant(f"the log begins after {self._log.base_index}, of which no state was received")
+            raise BrokenInvariant(
+                f"the log begins after index {self._log.base_index}, but no snapshot was received for that index"
+            )
 
     def retry(self, now_ns: int) -> None:
         """Repeat an unanswered INSTALL once a second. Call this periodically."""
@@ -76,8 +78,8 @@ class SnapshotInstaller:
             return True
         if applied_index > last or not self._request_install():
             raise CorruptData(
-                f"storage has applied index {applied_index}, but the log holds ({base}, {last}]: one of them was lost"
-                " or replaced"
+                f"storage has applied index {applied_index}, but the log holds ({base}, {last}]: either the database"
+                " or the log was lost or replaced"
             )
         return False
 

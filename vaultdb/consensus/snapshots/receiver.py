@@ -194,7 +194,9 @@ class SnapshotReceiver:
         try:
             path = self._states.begin(source.snapshot, source.manifest, last_index=self._last_index)
         except OSError as error:
-            self._failed(FetchResult(source.snapshot, is_unusable=True), f"it cannot be written: {error.strerror}")
+            self._failed(
+                FetchResult(source.snapshot, is_unusable=True), f"the snapshot cannot be written: {error.strerror}"
+            )
         else:
             self._fetcher = SnapshotFetcher(
                 self._context, source, path, self._states, self._reserve_bytes, self._results

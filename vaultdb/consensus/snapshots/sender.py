@@ -257,7 +257,7 @@ class SnapshotSender:
         path = self._directory / (CHECKPOINT_PREFIX + name)
         manifest = checkpoint.load(path)
         if manifest.index != index:
-            raise CorruptData(f"{path} is a state of index {manifest.index}, not of {index}")
+            raise CorruptData(f"the snapshot {path} is at log index {manifest.index}, but index {index} was expected")
         *starts, _ = accumulate((file.bytes for file in manifest.files), initial=0)
         return _Checkpoint(name, path, manifest, starts)
 
@@ -273,7 +273,7 @@ class SnapshotSender:
 
     def storage_subscribed(self) -> None:
         if self._pending is not None:
-            self._checkpoint_failed(self._pending, "the connection to storage was made anew")
+            self._checkpoint_failed(self._pending, "the connection to the storage process was reset")
 
     def _assign(self, found: _Checkpoint, peer: NodeId) -> None:
         found.receivers[peer] = _Receiver(wall_ms(), self._now())
