@@ -31,6 +31,7 @@ from vaultdb.api.status.loop_hook import timed_iterations
 from vaultdb.api.transport.listeners import BACKLOG, Listeners, bind, bind_error
 from vaultdb.config import NodeConfig
 from vaultdb.errors import BrokenInvariant, ExitCode, Fatal
+from vaultdb.health.status_model import Status
 from vaultdb.net import listen_address
 from vaultdb.net.certificates import certificates_of
 from vaultdb.net.tls import trust_of
@@ -62,10 +63,11 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     if not addresses:
         return ExitCode.CLEAN
     listeners = bind(addresses, node.me.http_port, "http")
-    tune_garbage_collector()
+    Status.from_json({})  # The first use builds the validators, which would stall the event loop.
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
     process = ApiProcess(node, supervision, loop, addresses)
+    tune_garbage_collector()
     try:
         with timed_iterations(loop, LOOP_TIMER):
             loop.run_until_complete(process.serve(listeners))

@@ -61,7 +61,7 @@ def test_a_token_is_one_client_on_all_its_connections() -> None:
         ((name, row),) = ports.last_second().items()
         assert (name, row["connections"], [row[name] for name in COUNTED]) == ("desk", 1, [7, 2, 1, 0])
         assert (row["received_bytes"] // 1_000, row["sent_bytes"] // 1_000) == (10, 20)
-        text = metrics.exposition({"api": {"tokens": ports.counters.load.clients.token_totals()}})
+        text = b"".join(metrics.exposition({"api": {"tokens": ports.counters.load.clients.token_totals()}}))
         assert b'vaultdb_token_requests_total{token="desk"} 7.0' in text
         for _ in range(limits.LOAD_WINDOW_S):
             rows = ports.last_second()

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from bench.harness.cluster import LocalCluster
+from tests.api.conversation import MemoryConnection
 from tests.health.builders import NOW_MS, answer
 from tests.patient import PatientCluster
 from tests.processes import wait_until
+from tests.time_slices import expire_after, most_per_iteration
+from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.handler import HttpHandler
+from vaultdb.api.status import metrics
 from vaultdb.api.status.metrics import HISTOGRAMS, METRIC_FIELDS, exposition
 
 PAGE = Path(__file__).parents[3] / "docs/operating/metrics.md"
@@ -20,8 +28,8 @@ PAGE = Path(__file__).parents[3] / "docs/operating/metrics.md"
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-def samples(text: bytes) -> Samples:
-    families = text_string_to_metric_families(text.decode())
+def samples(parts: Iterable[bytes]) -> Samples:
+    families = text_string_to_metric_families(b"".join(parts).decode())
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
         for family in families
@@ -103,6 +111,19 @@ def test_a_node_that_knows_nothing_yet_still_answers() -> None:
     assert value(samples(exposition({})), "vaultdb_process_answers", process="consensus") == 0
 
 
+def test_metrics_are_encoded_in_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    expire_after(monkeypatch, 4)
+    monkeypatch.setattr(metrics, "generate_latest", encode := Mock(return_value=b""))
+
+    async def scenario() -> None:
+        handler = HttpHandler(Mock(status=AsyncMock(return_value={})), default_app(), ApiCounters(), None)
+        with MemoryConnection(handler.handle) as connection:
+            connection.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert await most_per_iteration(lambda: encode.call_count, 15) <= 6
+
+    asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
 RARE = {
     "vaultdb_archive_base_time_seconds",
     "vaultdb_archive_check_time_seconds",
@@ -129,7 +150,7 @@ def scrape(node: LocalCluster) -> Samples:
         reply = node.request(0, "GET", "/metrics")
         assert (reply.status, reply.headers["content-type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
         read.clear()
-        read.update(samples(reply.body))
+        read.update(samples([reply.body]))
         return all(value(read, "vaultdb_process_answers", process=name) for name in ("consensus", "storage"))
 
     wait_until(is_complete, "all processes report their figures")

@@ -150,29 +150,30 @@ HISTOGRAMS = {
 """The help texts of the latency histograms, by their names in each process's `times`."""
 
 
-def exposition(status: Fields) -> bytes:
-    """Return the body of GET /metrics. `status` comes from `report.compose`; any of its fields may be missing."""
-    return generate_latest(_StatusCollector(status))
+def exposition(status: Fields) -> Iterator[bytes]:
+    """Yield the body of GET /metrics, one metric at a time. Any field of `status` may be missing."""
+    return (generate_latest(_OneMetric(metric)) for metric in _metrics(status))
 
 
-class _StatusCollector(Collector):
-    def __init__(self, status: Fields) -> None:
-        self._status = status
+class _OneMetric(Collector):
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
 
-    def collect(self) -> Iterator[Metric]:
-        status = self._status
-        yield _metric(
-            "vaultdb_node_info", "Always 1. The labels identify the node and its release.", [_identity(status)]
-        )
-        for field in METRIC_FIELDS:
-            value = _field(status, field.path)
-            if value is not None:
-                yield _metric(field.name, field.description, [({}, value * field.scale)])
-        yield from _findings(status)
-        yield from _cluster(status)
-        yield from _processes(status)
-        yield from _requests(status)
-        yield from _times(status)
+    def collect(self) -> Iterable[Metric]:
+        return (self._metric,)
+
+
+def _metrics(status: Fields) -> Iterator[Metric]:
+    yield _metric("vaultdb_node_info", "Always 1. The labels identify the node and its release.", [_identity(status)])
+    for field in METRIC_FIELDS:
+        value = _field(status, field.path)
+        if value is not None:
+            yield _metric(field.name, field.description, [({}, value * field.scale)])
+    yield from _findings(status)
+    yield from _cluster(status)
+    yield from _processes(status)
+    yield from _requests(status)
+    yield from _times(status)
 
 
 _Samples = Iterable[tuple[Mapping[str, str], float]]

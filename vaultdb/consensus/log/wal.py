@@ -47,6 +47,7 @@ from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState, RestoredState
 from vaultdb.runtime.disks import sync_directory
 from vaultdb.runtime.failpoints import reach
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 _LOG_ID_BYTES = 8
 
@@ -246,6 +247,7 @@ class WriteAheadLog:
         keep = self._first_that_can_begin(index)
         if keep is None:
             return self.base_index
+        LOOP_TIMER.enter("deleting old log segments")
         self._index.rebase(self._segments[keep].header.base_index)
         self._memberships.rebase(self.base_index)
         try:

@@ -12,6 +12,7 @@ from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.queries import LevelQuery, Prefix, between
 from vaultdb.api.http.protocol import json_body, responses
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.signature import Reply
 from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import UsageSpec
@@ -21,6 +22,7 @@ from vaultdb.config import LogLevel
 from vaultdb.errors import BadRequest
 from vaultdb.health.load import LoadReport
 from vaultdb.health.status_model import Status
+from vaultdb.runtime.loop_slices import checkpoint
 
 blueprint = Blueprint("node", __name__)
 
@@ -54,7 +56,12 @@ async def status() -> Annotated[Fields, Status]:
 async def prometheus_metrics() -> Annotated[HttpResponse, Reply(media_type="text/plain")]:
     """Return Prometheus metrics."""
     with current_backend().limit():
-        return responses.page(metrics.CONTENT_TYPE, metrics.exposition(await current_node.status()))
+        parts = []
+        for part in metrics.exposition(await current_node.status()):
+            parts.append(part)
+            if greenlets.is_active():  # Other WSGI servers have no event loop.
+                await checkpoint("encoding metrics")
+        return responses.page(metrics.CONTENT_TYPE, b"".join(parts))
 
 
 @blueprint.get("/load")
