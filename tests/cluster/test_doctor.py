@@ -109,7 +109,7 @@ def test_each_problem_is_reported_with_a_remedy(
     warnings = {name: check["text"] for name, check in checks.items() if check["verdict"] == "warning"}
     assert warnings.keys() == {"disk speed", "memory", "open files"}
     assert warnings["disk speed"].startswith("The disk of node")
-    assert "takes 250 ms a sync" in warnings["disk speed"]
+    assert "takes 250 ms per sync" in warnings["disk speed"]
     assert checks["open files"]["command"] is None, "no unit runs the node"
     assert "dmesg" in checks["disk speed"]["command"]
     with socket.create_server(("127.0.0.1", config.nodes[1].http_port)):

@@ -297,7 +297,7 @@ def test_warnings_are_shown_and_do_not_make_a_node_unhealthy(config: Config, sta
     nodes[1].status["consensus"]["sync"] = {"typical_ms": 300, "since_ms": 1}
     health_result = run("health")
     assert health_result.exit_code == 0
-    assert "The disk of node1 takes 300 ms a sync" in health_result.stdout
+    assert "The disk of node1 takes 300 ms per sync" in health_result.stdout
     assert "Up, admitted and caught up: node1." in health_result.stdout
     result = json.loads(run("status", "--json").stdout)
     assert [(one["code"], one["node"]) for one in result["findings"]] == [("slow_disk", "node1")]

@@ -923,7 +923,7 @@ def test_a_backup_damaged_locally_is_not_blamed_on_its_node(
     monkeypatch.setattr(ClusterAdmin, "backup", lambda _: Answer(tar_of(original)))
     failed = command(config, "backup", "create", str(tmp_path / "b"))
     assert failed.exit_code == 1
-    assert "its checksum is another" in failed.output
+    assert "its checksum does not match" in failed.output
     assert "Rebuild" not in failed.output
     assert_nothing_is_left(tmp_path / "b")
 

@@ -42,7 +42,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         for known in ("310 ms", "61.0 GB", "agrees with the monitor’s", "for 40 days", f"2; last exit: {MARKUP}"):
             watched_page.wait_for_text('[aria-label="Machine"]', known)
         assert re.search(r"valid until \d+ \w+ \d{4} ", watched_page.text('[aria-label="Machine"]'))
-        watched_page.wait_for_text("#node-view .findings", "The disk of node3 takes 310 ms a sync")
+        watched_page.wait_for_text("#node-view .findings", "The disk of node3 takes 310 ms per sync")
         watched_page.wait_for_text('section[aria-label="Links"]', "212 ms\t4.1 %")
         watched_page.wait_for_text(
             'section[aria-label="Processes"]', "consensus\trunning\t4031\t1 min 1 s\t0.4 %\t6.2 MB"

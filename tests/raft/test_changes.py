@@ -151,7 +151,7 @@ class TestWhenAChangeMayBegin:
             cluster[0].step(AppendResponse(follower, 0, 1, accepted=True, index=3, hint_index=0, hint_term=0))
         assert cluster[0].is_membership_committed
         for joint in (False, True):
-            with pytest.raises(ChangeRefused, match=r"a change of voters .* is in progress"):
+            with pytest.raises(ChangeRefused, match=r"a change of voters .* in progress"):
                 cluster[0].propose_membership([remove(1)], joint=joint)
         cluster.process_readys(0)
         cluster.settle()

@@ -170,7 +170,7 @@ def test_one_at_a_time_and_only_by_a_leader() -> None:
     with pytest.raises(NotLeader):
         cluster[1].transfer_leadership(2)
     cluster[0].transfer_leadership(1)
-    with pytest.raises(ChangeRefused, match="handed over to node 1 already"):
+    with pytest.raises(ChangeRefused, match="already being handed over to node 1"):
         cluster[0].transfer_leadership(2)
 
 

@@ -115,7 +115,7 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
         cluster.run(2)
         cluster.wait_until_up([2])
         wait_until(
-            lambda: "`vaultdb add node2` makes it one" in cluster.request(2, "GET", "/key/k").json.get("detail", ""),
+            lambda: "add it with `vaultdb add node2`" in cluster.request(2, "GET", "/key/k").json.get("detail", ""),
             "the node says what to do",
         )
         wait_until(lambda: cluster.status(2)["role"] == "waiting", "the node reports that it is waiting")
@@ -124,7 +124,7 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
             stale = cluster.request(2, "GET", f"{path}{'&' if '?' in path else '?'}consistency=stale")
             assert stale.status == 503, "it says that there is no such key"
             assert is_secure or "no data yet: " in stale.json["detail"]
-            assert "`vaultdb add node2` makes it one" in stale.json["detail"]
+            assert "add it with `vaultdb add node2`" in stale.json["detail"]
         cluster.launch("add", "node2")
         wait_for_voters(cluster, 0, 1, 2)
         assert cluster.get(2, "k") == "v"

@@ -172,7 +172,7 @@ class AuthNode(LoopNode):
         return done
 
     def not_ready(self) -> NotReady:
-        return NotReady("the disk of this node takes 1200 ms a sync", 61_000)
+        return NotReady("the disk of this node takes 1200 ms per sync", 61_000)
 
     async def make(self, name: str = "desk") -> str:
         return str((await self.root.create_token(TokenSpec(name=name, read=["a/"])))["token"])
@@ -266,7 +266,7 @@ def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.Monkey
         assert await node.enter(ROOT) == "root"
         node.confirmed_ns -= 2_000 * 1_000_000
         assert not node.authenticator.is_fresh
-        with pytest.raises(Unavailable, match="takes 1200 ms a sync; without a leader, this node cannot know"):
+        with pytest.raises(Unavailable, match="takes 1200 ms per sync; without a leader, this node cannot know"):
             await node.enter(ROOT)
 
     run_scenario(scenario)

@@ -90,7 +90,7 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
     [
         (None, BadRequest, "at least one"),
         ([], BadRequest, "at least one"),
-        (["add"], BadRequest, "map"),
+        (["add"], BadRequest, "must be an object"),
         ([{"change": "grow", "id": 1}], BadRequest, "grow"),
         ([{"change": "promote"}], BadRequest, "with an id"),
         ([{"change": "promote", "id": "1"}], BadRequest, "with an id"),

@@ -131,7 +131,7 @@ def test_an_empty_node_among_empty_peers_suggests_recovery_without_quorum() -> N
     five.on_frame(frame(2), 1)
     assert "recover" not in five.description
     five.on_frame(frame(3), 1)
-    assert "if a majority of its members has lost its data, `vaultdb recover`" in five.description
+    assert "if a majority of its members has lost its data, use `vaultdb recover`" in five.description
 
 
 def test_a_node_that_rejects_the_key_may_have_a_cluster() -> None:

@@ -92,7 +92,7 @@ def test_a_new_member_is_accepted_without_a_line_in_the_peers_file(config: Confi
     keys.membership_changed(5, added)
     assert keys.owner(raw(7)) == "node2"
     assert [curve.server for curve in keys.curves_for(2)] == [raw(7)]
-    with pytest.raises(BadRequest, match="public_key is no key"):
+    with pytest.raises(BadRequest, match="public_key must be 32 bytes"):
         changes.plan([{"change": "add", **ADDRESS, "public_key": "short"}], NODES, roster)
 
 

@@ -82,22 +82,22 @@ def a_read_reports_the_revision_of_its_newest_value(patches: Patches) -> None:
     patches.setattr(ReadBatcher, "read_cached", read_cached)
 
 
-@path_bug()
+@path_bug(pinned=7)
 def a_range_delete_marks_no_keys(patches: Patches) -> None:
     patches.setitem(effects._COMMANDS, commands.DELETE_RANGE, effects.Action(effects.RANGE))
 
 
-@path_bug()
+@path_bug(pinned=11)
 def a_range_does_not_cover_its_start(patches: Patches) -> None:
     patches.edit(SharedLease, "_is_any_in_pending_range", "start <= key", "start < key")
 
 
-@path_bug()
+@path_bug(pinned=4)
 def a_range_is_forgotten_when_its_slot_is_reused(patches: Patches) -> None:
     patches.edit(SharedLease, "mark_range", "words[_FLOOR] =", "_ =")
 
 
-@path_bug()
+@path_bug(pinned=2)
 def a_value_with_a_deadline_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", _EXPIRES, "any(value[3:])")
 
@@ -113,7 +113,7 @@ def the_first_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
     patches.edit(effects, "possible", "(*then, *otherwise)", "otherwise or then")
 
 
-@path_bug()
+@path_bug(pinned=2)
 def the_second_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
     patches.edit(effects, "possible", "(*then, *otherwise)", "then")
 
@@ -123,7 +123,7 @@ def a_change_of_a_ttl_is_not_marked(patches: Patches) -> None:
     patches.setitem(effects._OPERATIONS, commands.EXPIRE, effects.Action(effects.KEYS))
 
 
-@path_bug(pinned=5, symptom=_MIXED)
+@path_bug(pinned=18, symptom=_MIXED)
 def the_api_reads_a_write_that_is_not_published(patches: Patches) -> None:
     patches.edit(CacheReader, "lookup", " or position > end", "")
 
@@ -154,6 +154,6 @@ def a_missing_key_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", "value is None or len(value)", "len(value or ())")
 
 
-@path_bug()
+@path_bug(pinned=2)
 def the_key_of_released_mirrors_goes_by_its_mark(patches: Patches) -> None:
     patches.setattr(lease, "_FRESHNESS_KEY", b"")
