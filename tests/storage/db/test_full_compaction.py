@@ -76,7 +76,8 @@ class Database:
 
 
 @pytest.fixture
-def database(tmp_path: Path) -> Iterator[Database]:
+def database(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Database]:
+    monkeypatch.setattr("vaultdb.storage.db.full_compaction._STEP_TABLES", 2)
     database = Database(tmp_path)
     yield database
     database.flusher.abandon()

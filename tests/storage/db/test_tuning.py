@@ -84,6 +84,17 @@ def test_short_lived_keys_leave_the_files_of_other_data_alone(
         assert engine.read(list(data)) == list(data.values())
 
 
+def test_a_few_tombstones_free_the_large_records_that_they_delete(tmp_path: Path) -> None:
+    """Planted bug: a file of tombstones is compacted only if it has very many."""
+    rows = {b"\4%02d" % number: random.Random(number).randbytes(20_000) for number in range(20)}
+    with closing(Engine(tmp_path, SETTINGS)) as engine:
+        engine.amend(rows)
+        engine.compact(b"", b"\xff")
+        engine.amend(dict.fromkeys(rows))
+        engine.flush()
+        wait_until(lambda: engine.statistics()["sst_bytes"] < 20_000, "the records are removed")
+
+
 def test_the_base_level_is_large_only_during_a_bulk_load(tmp_path: Path) -> None:
     with (
         closing(Engine(tmp_path, SETTINGS, auto_compaction=False)) as engine,

@@ -1,7 +1,7 @@
 """Serves COMPACT: it rewrites the whole database, so that no file contains deleted, overwritten or purged values.
 
-A compaction needs space for its output until its input is deleted. The keys are therefore compacted in order, about one
-table file at a time, and the free space is checked before each step. If there is no room for a step, the live records
+A compaction needs space for its output until its input is deleted. The keys are therefore compacted in order, a few
+table files at a time, and the free space is checked before each step. If there is no room for a step, the live records
 are measured: they may fit nevertheless, as they do after a mass deletion. Otherwise the job fails, and the steps that
 it has made remain in effect.
 
@@ -28,6 +28,8 @@ _WAIT_NS = 60 * NS_PER_S
 """How long a compaction job waits for log entries to be applied, for a flush, or for readers to release old files. It
 is twice the time after which an idle scan releases its files.
 """
+_STEP_TABLES = 6
+"""The number of files of the bottom level that one step rewrites. Each step also costs a flush."""
 _ROW_OVERHEAD_BYTES = 16
 """An upper estimate of what a table file adds to each record, including its share of the index and the filter."""
 
@@ -141,7 +143,7 @@ class FullCompaction:
         if needed_bytes <= self._room_bytes():
             bottom = max((one.level for one in files), default=0)
             ends = sorted(one.last for one in files if bottom and one.level == bottom and one.last >= low)
-            return low, ends[0] if len(ends) > 1 else KEYSPACE_END
+            return low, ends[_STEP_TABLES - 1] if len(ends) > _STEP_TABLES else KEYSPACE_END
         # One step over all keys writes only live records, and the tombstones that have not reached the bottom level.
         output_bytes = self._engine.memtable_bytes + sum(one.tombstone_bytes for one in files)
         after = None

@@ -68,7 +68,10 @@ _DELETIONS_WINDOW = 32_768
 Otherwise an iterator would spend about 5 ms skipping them in each such file. With a lower threshold, a few deletions
 between two flushes would compact a whole level.
 """
-_DELETIONS_RATIO_OFF = 0.0
+_DELETIONS_RATIO = 1.0
+"""A file that contains only tombstones is also compacted at once. RocksDB would otherwise neglect it because it is
+tiny, and large deleted records below it, such as trimmed history, would stay on the disk.
+"""
 _INDEX_RESTART_INTERVAL = 16
 """Only one in this many index entries is stored in full. The others are delta-encoded, to save block cache."""
 _MANIFEST_BYTES_MAX = 16 * limits.MIB
@@ -117,7 +120,7 @@ def options(
     options.set_max_bytes_for_level_base(_BASE_LEVEL_BYTES)
     options.set_compression_type(rocksdict.DBCompressionType.lz4())  # zstd makes a put a quarter slower
     options.set_disable_auto_compactions(not auto_compaction)
-    options.add_compact_on_deletion_collector_factory(_DELETIONS_WINDOW, _DELETIONS_MAX, _DELETIONS_RATIO_OFF)
+    options.add_compact_on_deletion_collector_factory(_DELETIONS_WINDOW, _DELETIONS_MAX, _DELETIONS_RATIO)
 
     options.set_max_log_file_size(_DIAGNOSTICS_FILE_BYTES)
     options.set_keep_log_file_num(_DIAGNOSTICS_FILES_MAX)
