@@ -43,6 +43,15 @@ def test_tasks_and_callbacks_share_one_slice_and_take_turns(work: Work, run: Run
     run(main())
 
 
+def test_many_tasks_of_one_kind_do_not_delay_another_kind(work: Work, run: Run) -> None:
+    async def main() -> None:
+        tasks = [asyncio.create_task(take_steps(work, name, 1)) for name in "aaaaaaaabb"]
+        assert await steps_by_iteration(work) == ["aa", "aa", "bb", "aa", "aa"]
+        await asyncio.gather(*tasks)
+
+    run(main())
+
+
 def test_a_failure_or_a_cancellation_does_not_stop_other_work(work: Work, run: Run) -> None:
     async def main() -> None:
         errors = []

@@ -3,14 +3,18 @@
 All long work in an iteration of the loop shares one slice. Work starts at once while that slice lasts, and otherwise
 waits in the queue of jobs. Between two steps, a callback checks `has_time` and calls `defer`, and a coroutine awaits
 `checkpoint`. Small requests do neither, so they never wait in the queue.
+
+All work with the same name is one job, so that a pipeline does not wait for each of a thousand watches or handshakes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, TypeVar
 
 from vaultdb.runtime.slices import Scheduler, Slice
@@ -25,6 +29,8 @@ class _LoopScheduler(Scheduler):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__()
         self.loop = loop
+        self._callbacks: dict[str, deque[Callable[[], None]]] = {}
+        """The waiting callbacks of each job that is queued or running."""
         self._current: Slice | None = None
         """The slice of this iteration, or None if no long work has run yet."""
         self._is_first_step = False
@@ -33,7 +39,7 @@ class _LoopScheduler(Scheduler):
     def current_slice(self) -> Slice:
         if self._current is None:
             self._current = Slice()
-            self.schedule()
+            self._schedule()
         return self._current
 
     def has_time(self) -> bool:
@@ -42,23 +48,35 @@ class _LoopScheduler(Scheduler):
             return True
         return not self.current_slice().expired()
 
-    def schedule(self) -> None:
+    def defer(self, name: str, callback: Callable[[], None]) -> None:
+        if name not in self._callbacks:
+            self._callbacks[name] = deque()
+            self.add(name, partial(self._step, name))
+            self._schedule()
+        self._callbacks[name].append(callback)
+
+    def _step(self, name: str) -> bool:
+        callbacks = self._callbacks[name]
+        self._current, self._is_first_step = self._slice, True
+        try:
+            callbacks.popleft()()
+        except Exception as error:  # noqa: BLE001  it is reported like that of any other callback
+            self.loop.call_exception_handler({"message": f"the job {name!r} failed", "exception": error})
+        if not callbacks:
+            del self._callbacks[name]
+        return not callbacks
+
+    def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
             self.loop.call_soon(self._run)
 
     def _run(self) -> None:
         self._current = None
-        try:
-            self.run_slice()
-        finally:
-            self._is_scheduled = self._is_first_step = False
-            if self._current is not None:
-                self.schedule()
-
-    def _run_next(self, time_slice: Slice) -> bool:
-        self._current, self._is_first_step = time_slice, True
-        return super()._run_next(time_slice)
+        self.run_slice()
+        self._is_scheduled = self._is_first_step = False
+        if self._current is not None:
+            self._schedule()
 
 
 class _PerThread(threading.local):
@@ -86,15 +104,8 @@ def charge(duration_ns: int) -> None:
 
 
 def defer(name: str, callback: Callable[[], None]) -> None:
-    """Call `callback` in a slice, after the work that is already queued. `name` may be logged."""
-    scheduler, context = _scheduler(), copy_context()
-
-    def job() -> bool:
-        context.run(callback)
-        return True
-
-    scheduler.add(name, job)
-    scheduler.schedule()
+    """Call `callback` in a slice, after the queued work with the same name. `name` may be logged."""
+    _scheduler().defer(name, partial(copy_context().run, callback))
 
 
 class Wakeup(asyncio.Future[None]):

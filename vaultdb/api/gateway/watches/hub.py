@@ -24,10 +24,12 @@ from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.model.watches import WatchEncoder, WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
 from vaultdb.runtime import loop_slices
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
+BURST_NS = 3 * NS_PER_MS
+"""The fan-out may run for this long without a pause, so that a few dozen watches never wait for one."""
 PAUSE_FACTOR = 4
-"""While other requests are in flight, the fan-out pauses after each time slice, for this many times as long as it ran.
+"""While other requests are in flight, the fan-out pauses after each burst, for this many times as long as it ran.
 This leaves CPU time for writes, and lets each watch send more changes at once.
 """
 PAUSE_MAX_S = 0.5
@@ -74,6 +76,7 @@ class WatchHub:
         alternately with the watches that have new changes.
         """
         self._prefers_due = False
+        self._burst_ns = 0
         self._timers = ProgressTimers(loop, self._report_new_revisions)
         self._is_scheduled = False
 
@@ -188,12 +191,13 @@ class WatchHub:
         started_ns = monotonic_ns()
         while self._has_work and loop_slices.has_time():
             self._resume_next()
+        burst_ns, self._burst_ns = self._burst_ns + monotonic_ns() - started_ns, 0
         if not self._has_work:
             self._is_scheduled = False
-        elif self._is_busy():
-            slice_s = (monotonic_ns() - started_ns) / NS_PER_S
-            self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._defer_fan_out)
+        elif burst_ns >= BURST_NS and self._is_busy():
+            self._loop.call_later(min(burst_ns / NS_PER_S * PAUSE_FACTOR, PAUSE_MAX_S), self._defer_fan_out)
         else:
+            self._burst_ns = min(burst_ns, BURST_NS)
             self._defer_fan_out()
 
     def _resume_next(self) -> None:
