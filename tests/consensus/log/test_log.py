@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -727,3 +728,14 @@ def test_a_cut_keeps_the_requested_bytes_and_no_extra_segment(harness: Harness, 
         assert left >= min(keep, sum(sizes))
         if not overwritten and keep <= sum(sizes):
             assert left - harness.files[0].stat().st_size < keep
+
+
+def test_a_thread_frees_the_space_of_a_removed_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_files, "Thread", thread := Mock())
+    log_files.segment_path(tmp_path, 1).write_bytes(b"entries")
+    log_files.remove_segment(tmp_path, 1)
+    assert log_files.segment_numbers(tmp_path) == []
+    (fd,) = thread.call_args.kwargs["args"]
+    with os.fdopen(fd, "rb") as file:
+        assert file.read() == b"entries"
+    assert (thread.call_args.kwargs["target"], thread.return_value.start.call_count) == (os.close, 1)

@@ -212,4 +212,4 @@ def test_a_log_that_does_not_open_leaves_no_file_open(harness: Harness) -> None:
     for _ in range(3):
         with pytest.raises(CorruptData):
             open_log(harness.directory)
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert len(os.listdir("/proc/self/fd")) <= before

@@ -1,4 +1,4 @@
-"""Naming, creating, reading and syncing the segment files of the log.
+"""Naming, creating, reading, syncing and removing the segment files of the log.
 
 All functions may raise OSError. Those that read a segment raise CorruptData if the disk reports a read error.
 """
@@ -10,6 +10,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from threading import Thread
 
 from vaultdb import limits
 from vaultdb.consensus.log import format as fmt
@@ -93,6 +94,21 @@ def create_segment(directory: Path, header: SegmentHeader) -> int:
     sync_directory(directory)
     reach("log.segment.created")
     return len(record)
+
+
+def remove_segment(directory: Path, number: int) -> None:
+    """Remove a segment durably, and free its space in the background.
+
+    Freeing a large file can take longer than an election timeout. The kernel does it when the last descriptor is
+    closed, so a thread closes that descriptor.
+    """
+    path = segment_path(directory, number)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        path.unlink()
+        sync_directory(directory)
+    finally:
+        Thread(target=os.close, args=(fd,), name="log-removal", daemon=True).start()
 
 
 def is_uninitialized(directory: Path, number: int) -> bool:

@@ -32,6 +32,7 @@ from vaultdb.consensus.log.files import (
     make_durable,
     read_header,
     read_into,
+    remove_segment,
     segment_numbers,
     segment_path,
     translate_read_errors,
@@ -253,8 +254,7 @@ class WriteAheadLog:
         try:
             for _ in range(keep):
                 segment = self._segments.pop(0)
-                segment_path(self._directory, segment.header.number).unlink()
-                sync_directory(self._directory)
+                remove_segment(self._directory, segment.header.number)
                 reach("log.cut.removed")
         except OSError as error:
             raise IoFailed(f"log segment {segment.header.number} cannot be removed: {error.strerror}") from error
