@@ -20,7 +20,8 @@ DAY_MS = 24 * 3600 * 1000
 def test_a_slow_disk(node: int, effect: str) -> None:
     sync = {"typical_ms": 300.4, "since_ms": NOW_MS - 61_000}
     findings = findings_by_code(observed(node, answer(node, consensus={"sync": sync}), host="vault1"))
-    assert findings["slow_disk"].message(NOW_MS) == f"The disk of node{node} takes 300 ms per sync (for 1m01s); {effect}"
+    expected = f"The disk of node{node} takes 300 ms per sync (for 1m01s); {effect}"
+    assert findings["slow_disk"].message(NOW_MS) == expected
     assert findings["slow_disk"].remedy.host == "vault1"
     assert findings_by_code(observed(1, answer(1, consensus={"sync": sync | {"since_ms": None}}))) == {}
 
