@@ -131,12 +131,12 @@ EXPIRIES_PER_ENTRY = 1_000
 """The most keys and internal records that expiry removes at one log entry, unless a single lease or session has
 more.
 """
-EXPIRIES_PER_SMALL_ENTRY = 400
+EXPIRIES_PER_SMALL_ENTRY = 200
 SMALL_ENTRY_BYTES = 1 * KIB
 EXPIRY_LAG_MS = 2_000
-"""An entry of up to SMALL_ENTRY_BYTES has a lower limit on expiries, so that a small write waits less while many keys
-expire. Such an entry cannot add as many deadlines as it removes. The full limit applies again once the earliest
-deadline is more than EXPIRY_LAG_MS ago. Like the other limits of an entry, these change only with the command format.
+"""An entry with commands of up to SMALL_ENTRY_BYTES has a lower limit on expiries, so that a small write waits less
+while many keys expire. The empty entries that the leader appends for expiry have the full limit, and so does every
+entry once the earliest deadline is more than EXPIRY_LAG_MS ago. These limits change only with the command format.
 """
 EXPIRED_BYTES_PER_ENTRY = 16 * MIB
 """The maximum total size of the expired values that are deleted while one log entry is applied. A single larger value

@@ -132,8 +132,8 @@ class StateMachine:
         keep_leases: bool = False,
     ) -> None:
         """Start applying the log entry at `index`: advance the clock to its timestamp `stamp_ms`, and remove what has
-        expired. The caller then passes the entry's commands to `apply`. `is_small` says whether the entry has at most
-        limits.SMALL_ENTRY_BYTES.
+        expired. The caller then passes the entry's commands to `apply`. `is_small` says whether the entry has commands
+        and at most limits.SMALL_ENTRY_BYTES.
 
         `behind_ms` is how far `stamp_ms` is behind the wall clock, or None if the entry does not record that. With
         `keep_leases`, expired leases and their keys are left for the next entry. A replay uses this to stop at the

@@ -159,7 +159,7 @@ def test_after_a_failed_write_the_remaining_entries_are_retried_too(monkeypatch:
 
 @pytest.mark.parametrize(
     ("version", "keys", "late_ms", "expired"),
-    [(6, 1, 0, 400), (6, 1, 2_000, 400), (6, 1, 2_001, 1_000), (6, 300, 0, 1_000), (5, 1, 0, 1_000)],
+    [(6, 1, 0, 200), (6, 1, 2_000, 200), (6, 1, 2_001, 1_000), (6, 0, 0, 1_000), (6, 300, 0, 1_000), (5, 1, 0, 1_000)],
 )
 def test_a_small_entry_expires_fewer_keys_unless_expiry_lags(
     tmp_path: Path, version: int, keys: int, late_ms: int, expired: int
@@ -168,7 +168,9 @@ def test_a_small_entry_expires_fewer_keys_unless_expiry_lags(
     payloads = [
         pack([versions.to_dict(versions.NEWEST._replace(commands=version))]),
         entry(commands.put([(b"old%d" % key, b"") for key in range(1_500)], ttl_ms=100), stamp_ms=900),
-        entry(commands.put([(b"%d" % key, b"") for key in range(keys)], ttl_ms=100), stamp_ms=1_000 + late_ms),
+        entry(commands.put([(b"%d" % key, b"") for key in range(keys)], ttl_ms=100), stamp_ms=1_000 + late_ms)
+        if keys
+        else pack([1_000, []]),
     ]
     machine = StateMachine(RecordingStore())
     Applier(machine, 0, StorageCounters()).apply(1, payloads)

@@ -150,7 +150,8 @@ class Applier:
             return
         stamp_ms, proposals, behind_ms = decode_entry(index, payload)
         hour = self._machine.clock_ms // _HASH_INTERVAL_MS
-        self._machine.begin(index, stamp_ms, behind_ms, is_small=len(payload) <= limits.SMALL_ENTRY_BYTES)
+        is_small = bool(proposals) and len(payload) <= limits.SMALL_ENTRY_BYTES
+        self._machine.begin(index, stamp_ms, behind_ms, is_small=is_small)
         self.is_at_hash_point = self._machine.clock_ms // _HASH_INTERVAL_MS > hour
         self._may_change_rules = limits.RETENTION_KEY in payload
         for proposal in proposals:
