@@ -86,7 +86,7 @@ def test_short_lived_keys_leave_the_files_of_other_data_alone(
 
 def test_a_few_tombstones_free_the_large_records_that_they_delete(tmp_path: Path) -> None:
     """Planted bug: a file of tombstones is compacted only if it has very many."""
-    rows = {b"\4%02d" % number: random.Random(number).randbytes(20_000) for number in range(20)}
+    rows = {b"\4%02d" % number: random.Random(number).randbytes(20_000) for number in range(4)}
     with closing(Engine(tmp_path, SETTINGS)) as engine:
         engine.amend(rows)
         engine.compact(b"", b"\xff")
@@ -122,6 +122,25 @@ def test_the_indexes_and_filters_of_5_gb_fit_into_the_default_block_cache(tmp_pa
         properties = engine._db.property_value("rocksdb.aggregated-table-properties") or ""
     index_bytes, filter_bytes = map(int, re.findall(r"(?:index|filter) block size[^=]*=(\d+)", properties))
     assert (index_bytes + filter_bytes) * 5_000_000 / keys < 0.6 * SETTINGS.block_cache_bytes
+
+
+def test_a_scan_does_not_evict_frequently_read_blocks(tmp_path: Path) -> None:
+    settings, data = StorageSettings(block_cache_bytes=512 * limits.KIB), static_data(3 * limits.MIB)
+    with closing(Engine(tmp_path, settings, auto_compaction=False)) as engine:
+
+        def misses() -> int:
+            return int(re.findall(r"block.cache.miss COUNT : (\d+)", engine._options.get_statistics() or "")[0])
+
+        def misses_of_a_read() -> int:
+            before = misses()
+            engine.read(list(data)[::100])
+            return misses() - before
+
+        engine.write(data, AppliedPosition())
+        engine.flush()
+        assert misses_of_a_read() > misses_of_a_read() == 0
+        assert engine.keys_in(b"", b"", len(data)) == list(data)
+        assert misses_of_a_read() == 0
 
 
 @pytest.mark.parametrize(("allowed", "expected"), [(256, 132), (128, 64)])

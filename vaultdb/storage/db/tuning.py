@@ -144,6 +144,8 @@ def base_level_bytes(memtable_bytes: int, *, is_bulk_load: bool) -> int:
 def read_options(high: bytes, *, skipped_max: int, fill_cache: bool) -> rocksdict.ReadOptions:
     """Return the options for an iterator over the keys below `high`. Unless `skipped_max` is 0, the iterator stops with
     an error after that many consecutive tombstones and old versions.
+
+    The block cache first evicts the blocks that were read only once, so a scan does not displace frequently used ones.
     """
     options = rocksdict.ReadOptions()
     options.set_iterate_upper_bound(high)
