@@ -355,6 +355,19 @@ def test_pipelines_do_not_hold_up_others(monkeypatch: pytest.MonkeyPatch) -> Non
     scenario(run)
 
 
+def test_a_bug_in_deferred_parsing_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the exception reaches the event loop, which stops the process."""
+
+    async def run() -> None:
+        client = Client()
+        client.protocol.data_received(encoded("PING") * 3 * COMMANDS_MAX)
+        monkeypatch.setattr(client.protocol._parser, "feed", lambda *_: 1 // 0)
+        await turns()
+        assert client.client.is_closed
+
+    scenario(run)
+
+
 def test_the_next_batch_is_parsed_while_one_is_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     expire_after(monkeypatch, 4)
 

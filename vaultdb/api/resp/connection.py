@@ -33,6 +33,7 @@ from vaultdb.net import hosts
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
@@ -258,7 +259,11 @@ class RedisConnection(asyncio.Protocol):
 
     def _resume_parsing(self) -> None:
         self._is_parse_deferred = False
-        self._parse_batch()
+        try:
+            self._parse_batch()
+        except Exception as bug:  # noqa: BLE001  as in `data_received`, it ends only this connection
+            logger("api.redis").error("closed a connection after an internal error", exc_info=bug)
+            self.transport.abort()
         self._update_state()
 
     def _protocol_error(self, reason: str) -> None:
