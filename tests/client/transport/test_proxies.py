@@ -101,5 +101,7 @@ def test_the_port_of_the_monitor_has_no_keys(node: Any, address: str) -> None:
         lambda: wrong.watch("price"),
         lambda: [*wrong.scan("price")],
     ):
-        with pytest.raises(Untrusted, match=f"127.0.0.1:{node.monitor_port} is not a VaultDB node but another server.*the monitor"):
+        with pytest.raises(
+            Untrusted, match=f"127.0.0.1:{node.monitor_port} is not a VaultDB node but another server.*the monitor"
+        ):
             call()
