@@ -37,7 +37,7 @@ from vaultdb import AsyncClient, limits
 from vaultdb.client import TEXT
 
 _SAMPLES = 120
-_PREPARATION_MS = 1_800_000
+_FIRST_CHECK_MS = 1_800_000
 _SETTINGS = {"api.cache_bytes": str(64 * limits.MIB)}
 """By default, the cache grows with the machine's memory, and might not fill up during the warm-up."""
 
@@ -88,19 +88,14 @@ async def record(cluster: LocalCluster, archiver_pid: int, keys: int, seconds: f
         await running
 
 
-def is_compacted(cluster: LocalCluster) -> bool:
-    figures = [cluster.full_status(node)["storage"]["rocksdb"] for node in range(cluster.nodes)]
-    return not any(one["compaction_pending"] or one["running_compactions"] for one in figures)
-
-
 def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> None:
     """Prepare a running cluster, and record a run. The file gets the name `path` only if all results were correct."""
     keys = max(1, round(gigabytes * 1e9 / (len(large_data.key_of(0)) + VALUE_BYTES)))
     print(f"Loading and archiving {gigabytes:g} GB.", flush=True)
     large_data.load(cluster, keys, VALUE_BYTES)
-    wait_until(lambda: is_compacted(cluster), "compaction has finished", _PREPARATION_MS, poll_ms=1_000)
+    large_data.settle(cluster)
     partial = path.with_suffix(".partial")
-    with archiving(cluster, str(cluster.directory / "archive"), _PREPARATION_MS) as archiver, partial.open("w") as file:
+    with archiving(cluster, str(cluster.directory / "archive"), _FIRST_CHECK_MS) as archiver, partial.open("w") as file:
         print(f"Trading for {seconds / 60:g} minutes.", flush=True)
         asyncio.run(record(cluster, archiver.pid, keys, seconds, file))
         index = cluster.status(0)["commit_index"]
