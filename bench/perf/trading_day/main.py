@@ -17,6 +17,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import random
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +34,7 @@ from bench.perf.archive import archiving, has_archived
 from bench.perf.trading_day import report
 from bench.perf.trading_day.desk import VALUE_BYTES, Desk
 from bench.perf.trading_day.report import COLUMNS, Sample
-from vaultdb import AsyncClient, limits
+from vaultdb import AsyncClient, Client, limits
 from vaultdb.client import TEXT
 
 _SAMPLES = 120
@@ -55,7 +56,7 @@ def usage(processes: Mapping[str, Sequence[psutil.Process]]) -> Usage:
         lambda process: sum(process.cpu_times()[:2]),
         # `write_bytes` would count a whole unit of the page cache, often 64 KiB, for each small record in the log.
         lambda process: process.io_counters().write_chars / 1e6,
-        lambda process: process.memory_full_info().pss / 1e6,
+        lambda process: ((memory := process.memory_info()).rss - memory.shared) / 1e6,
     ]
     return Usage(*({name: sum(map(meter, group)) for name, group in processes.items()} for meter in meters))
 
@@ -88,6 +89,14 @@ async def record(cluster: LocalCluster, archiver_pid: int, keys: int, seconds: f
         await running
 
 
+def fill_block_caches(cluster: LocalCluster, keys: int) -> None:
+    """Read random keys on each node. The desk's own reads would take most of the run to fill RocksDB's cache."""
+    for node in range(cluster.nodes):
+        with Client(f"{cluster.host}:{cluster.ports(node)['http']}") as client:
+            for _ in range(min(keys, 20_000) // 100):
+                client.get_many(map(large_data.key_of, random.sample(range(keys), 100)))
+
+
 def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> None:
     """Prepare a running cluster, and record a run. The file gets the name `path` only if all results were correct."""
     keys = max(1, round(gigabytes * 1e9 / (len(large_data.key_of(0)) + VALUE_BYTES)))
@@ -96,6 +105,7 @@ def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> 
     large_data.settle(cluster)
     partial = path.with_suffix(".partial")
     with archiving(cluster, str(cluster.directory / "archive"), _FIRST_CHECK_MS) as archiver, partial.open("w") as file:
+        fill_block_caches(cluster, keys)
         print(f"Trading for {seconds / 60:g} minutes.", flush=True)
         asyncio.run(record(cluster, archiver.pid, keys, seconds, file))
         index = cluster.status(0)["commit_index"]

@@ -43,7 +43,7 @@ class Sample(NamedTuple):
     cpu_s: dict[str, float]
     written_mb: dict[str, float]
     memory_mb: dict[str, float]
-    """The proportional set size at the end of the interval."""
+    """The resident memory at the end of the interval, without files and the value cache, whose size is fixed."""
 
 
 def minutes(samples: Sequence[Sample]) -> float:
