@@ -47,7 +47,7 @@ class Desk:
             client.consume("trades/", "risk", ttl_s=120) as consumer,
         ):
             await consumer.commit()
-            workloads = {
+            workloads: dict[str, tuple[float, Callable[[int], Awaitable[None]]]] = {
                 "read": (50, self._read),
                 "uncached read": (10, self._read_stored),
                 "quotes": (10, self._quote),
@@ -107,7 +107,7 @@ class Desk:
             orders = await tx.scan(f"open/{account}/")
             if len(orders) == _OPEN_ORDERS:
                 tx.delete(orders[0].key)
-                tx.put(f"fill/{account}/{number:09}", orders[0].value)
+                tx.put(f"fill/{account}/{number:09}", str(_QUANTITY))
             tx.put(f"open/{account}/{number:09}", str(_QUANTITY))
             tx.increment(f"position/{account}", _QUANTITY)
             tx.append("trades/", str(_QUANTITY))

@@ -68,7 +68,7 @@ def test_every_row_is_measured_beside_another_store(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(main, "LocalCluster", PatientCluster)
-    monkeypatch.setattr(main.os, "nice", lambda _: 0)  # A busy machine would starve the neighbour.
+    monkeypatch.setattr("os.nice", lambda _: 0)  # A busy machine would starve the neighbour.
     monkeypatch.setattr(sys, "argv", ["neighbours", "--seconds", "0.1", "--turns", "1"])
     assert main.main() == 0
     lines = tables.find(capsys.readouterr().out)[tables.row(main.COLUMNS)].splitlines()
