@@ -51,12 +51,18 @@ class Usage(NamedTuple):
     memory_mb: dict[str, float]
 
 
+def anonymous_mb(process: psutil.Process) -> float:
+    """Return the process's proportional set size, without files and shared memory."""
+    words = Path(f"/proc/{process.pid}/smaps_rollup").read_text().split()
+    return int(words[words.index("Pss_Anon:") + 1]) * limits.KIB / 1e6
+
+
 def usage(processes: Mapping[str, Sequence[psutil.Process]]) -> Usage:
     meters: list[Callable[[psutil.Process], float]] = [
         lambda process: sum(process.cpu_times()[:2]),
         # `write_bytes` would count a whole unit of the page cache, often 64 KiB, for each small record in the log.
         lambda process: process.io_counters().write_chars / 1e6,
-        lambda process: ((memory := process.memory_info()).rss - memory.shared) / 1e6,
+        anonymous_mb,
     ]
     return Usage(*({name: sum(map(meter, group)) for name, group in processes.items()} for meter in meters))
 

@@ -95,7 +95,7 @@ def plot(samples: Sequence[Sample]) -> str:
     charts = (
         ("Latency, p99 (ms)", p99_ms, _WORKLOADS),
         ("CPU time per operation (ms)", cpu_ms_per_operation, _PROCESSES),
-        ("Memory, all nodes (MB)", memory_mb, _PROCESSES),
+        ("Memory without the value cache, all nodes (MB)", memory_mb, _PROCESSES),
         ("Disk writes, all nodes (MB/s)", written_mb_per_s, WRITERS),
     )
     parts = []
