@@ -27,7 +27,7 @@ ROWS = {
     "expiry": "50,000 keys expire",
     "metrics": "metrics and status every second",
     "tls-idle": "none, with TLS",
-    "tls": "200 TLS connections every second",
+    "tls": "bursts of 200 TLS connections",
 }
 LEAD_MS = 200
 """The time from the end of a neighbour's preparation to the start of the measurement."""
