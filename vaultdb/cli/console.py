@@ -51,7 +51,7 @@ def sigint_handler(handler: Callable[[int, FrameType | None], None]) -> Iterator
 
 
 @contextlib.contextmanager
-def exit_on_termination() -> Iterator[None]:
+def exit_on_termination(exit_with: Callable[[int], None] = sys.exit) -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into SystemExit within the block, so that it can clean up. A signal that is ignored, as
     under nohup, stays ignored.
     """
@@ -61,7 +61,7 @@ def exit_on_termination() -> Iterator[None]:
     def stop(number: int, _frame: FrameType | None) -> None:
         for one in taken:
             signal.signal(one, signal.SIG_IGN)  # a second signal must not interrupt the cleanup
-        sys.exit(128 + number)
+        exit_with(128 + number)
 
     for number in taken:
         signal.signal(number, stop)

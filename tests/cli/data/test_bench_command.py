@@ -16,6 +16,7 @@ import pytest
 
 from tests.cli.data.test_commands import output_of, run
 from vaultdb import AsyncClient, Client
+from vaultdb.cli.console import exit_on_termination
 from vaultdb.cli.data import load_generator
 from vaultdb.cli.data.load_generator import OVERLOAD, WORKLOADS, BenchRunner, BenchSettings, CallLatencies
 from vaultdb.errors import Unavailable
@@ -184,3 +185,16 @@ def test_an_interrupted_run_leaves_nothing_behind(address: str, number: signal.S
         os.kill(process.pid, number)
         assert process.wait(60) == 128 + number
         assert client.snapshot().values == {}
+
+
+def test_a_signal_does_not_interrupt_a_callback_of_the_loop() -> None:
+    steps = []
+
+    async def work() -> None:
+        signal.raise_signal(signal.SIGTERM)
+        steps.append("finished")
+        await asyncio.Event().wait()
+
+    with pytest.raises(SystemExit, match="143"), exit_on_termination(BenchRunner.exit):
+        asyncio.run(work())
+    assert steps == ["finished"]

@@ -100,7 +100,7 @@ def bench(
     rows = []
     run = BenchRunner(AsyncClient(**client_args, timeout_s=timeout_s), prefix, plan)
     try:
-        with exit_on_termination(), run:
+        with exit_on_termination(run.exit), run:
             if not as_json:
                 how = f"{calls} concurrent calls" if rate is None else f"{rate:,g} calls a second"
                 what = f"{keys:,} keys of {size:,} bytes, {distribution}"

@@ -12,6 +12,7 @@ import math
 import os
 import random
 import selectors
+import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
@@ -160,6 +161,16 @@ class BenchRunner:
                 self._runner.run(self._clean())
         finally:
             self._runner.close()
+
+    @staticmethod
+    def exit(status: int) -> None:
+        """Exit from a signal handler. In an event loop, the exit waits for the current callback: an exception in the
+        middle of one could lose a task's wake-up, and `close` would then wait forever.
+        """
+        try:
+            asyncio.get_running_loop().call_soon_threadsafe(sys.exit, status)
+        except RuntimeError:
+            sys.exit(status)
 
     def measure(self, workload: str) -> BenchResult:
         self._runner.run(self._run(workload, min(_WARM_UP_SHARE * self._plan.seconds, _WARM_UP_S_MAX)))
