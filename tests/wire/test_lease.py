@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from itertools import count, product
 
+import pytest
+
 from tests.interruption import interrupted
 from vaultdb.runtime.supervisor_link import LEASE_BYTES
 from vaultdb.wire import lease as lease_module
@@ -61,6 +63,7 @@ def test_long_bounds_cover_their_whole_range() -> None:
         assert not waits(lease, b"other")
 
 
+@pytest.mark.sources
 def test_a_range_stays_covered_at_every_step_of_reusing_its_slot() -> None:
     lease, seen = with_ranges((b"a", b"b"), *[(b"x", b"y")] * (RANGES_MAX - 1)), set()
     interrupted(partial(lease.mark_range, b"x", b"y", 20), lease_module, lambda: seen.add(waits(lease, b"a")))
@@ -68,6 +71,7 @@ def test_a_range_stays_covered_at_every_step_of_reusing_its_slot() -> None:
     assert not waits(lease, b"a", applied_index=6)
 
 
+@pytest.mark.sources
 def test_a_read_waits_if_the_slot_of_its_range_is_reused_at_any_step() -> None:
     """Planted bug: the floor is read before the ranges."""
 
