@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.storage.databases import SMALL, entry
-from vaultdb import versions
+from vaultdb import limits, versions
 from vaultdb.errors import CorruptData
 from vaultdb.kv import commands
 from vaultdb.storage.snapshots.replay import Replay, Until
@@ -77,3 +77,11 @@ def test_nothing_is_read_beyond_the_limit(tmp_path: Path) -> None:
 def test_a_gap_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(CorruptData, match="lacks the entries 2 to 3"):
         replayed(tmp_path, Until(), [(1, LOG[0]), (4, LOG[3])])
+
+
+def test_a_long_log_of_few_keys_is_not_held_in_memory(tmp_path: Path) -> None:
+    """Planted bug: a batch ends only after many distinct keys, although it keeps every value for the history."""
+    batches: list[int] = []
+    with contextlib.closing(Replay(tmp_path, SMALL)) as replay:
+        replay.run(enumerate([entry(put(b"a", bytes(limits.ENTRY_BATCH_BYTES // 4)))] * 10, 1), batches.append)
+    assert batches == [4, 4, 2]

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv import rows
@@ -82,6 +83,7 @@ class Replay:
         number of entries applied since its last call.
         """
         machine, reported = self._machine, self._machine.applied_index
+        batch_bytes = 0
         complete_rules(self.engine, self._make_room)
         with contextlib.suppress(_LaterEntry):
             for index, payload in () if machine.is_at_limit else entries:
@@ -89,10 +91,11 @@ class Replay:
                     raise CorruptData(f"the log lacks the entries {machine.applied_index + 1} to {index - 1}")
                 if machine.is_at_limit:
                     break
-                if self._applier.is_full:
+                batch_bytes += len(payload)
+                if self._applier.is_full or batch_bytes >= limits.ENTRY_BATCH_BYTES:
                     self._write()
                     on_entries(machine.applied_index - reported)
-                    reported = machine.applied_index
+                    reported, batch_bytes = machine.applied_index, 0
         self._write()
         on_entries(machine.applied_index - reported)
         return machine.is_at_limit
