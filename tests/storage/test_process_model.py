@@ -18,11 +18,13 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
 from vaultdb.kv.machine import StateMachine
+from vaultdb.kv.retention import PrefixRule, encode_rules
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.storage import process as process_module
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.layout import retained_range, retained_revision
 from vaultdb.storage.process import StorageProcess
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
@@ -361,3 +363,28 @@ def test_replicas_that_batch_differently_agree_on_sessions_and_leases(tmp_path: 
 def test_the_limits_of_history_are_settings() -> None:
     settings = StorageSettings()
     assert (settings.history_revisions, settings.history_bytes) == (100_000, 64 * limits.MIB)
+
+
+def test_a_new_rule_retains_the_writes_that_directly_follow_it(node: StorageNode) -> None:
+    """Planted bug: the rule's snapshot is taken in a later slice, so the changes until then are discarded."""
+    engine = Engine(node.node.database_dir, node.node.config.storage)
+    storage = StorageProcess(node.node, engine, node.context)
+
+    def run_until(condition: Callable[[], object], what: str) -> None:
+        def poll() -> object:
+            storage.run_once()
+            return condition()
+
+        wait_until(poll, what)
+
+    try:
+        run_until(lambda: node.consensus.socket.poll(0), "a subscription")
+        node.consensus.expect(ipc.SUBSCRIBE)
+        rule = entry((commands.PUT, [limits.RETENTION_KEY, encode_rules([PrefixRule(b"a")])]), origin=1)
+        node.consensus.stream(1, [others(put(b"a", b"1")), rule, others(put(b"a", b"2"), put(b"a", b"3"))])
+        run_until(lambda: engine.retention.complete.get(b"a") and engine.position().applied_index == 3, "the copy ends")
+        retained = [retained_revision(row) for row, _ in engine.iterate(*retained_range(b"a", b"b"))]
+        assert (engine.retention.complete[b"a"], retained) == (2, [4, 3, 1])
+    finally:
+        storage.close()
+        engine.close()

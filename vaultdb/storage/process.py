@@ -271,6 +271,10 @@ class StorageProcess:
         if self._router in ready:
             self._serve_requests()
         self._reads.advance(now_ns)
+        if self._retention_worker.has_new_work:
+            # A new rule's history begins at the worker's next step, so that step must precede the next write.
+            LOOP_TIMER.enter("retention")
+            self._retention_worker.advance(now_ns)
         LOOP_TIMER.enter("checkpoints")
         self._checkpoints.advance()
         self._scheduler.run_slice()

@@ -95,17 +95,18 @@ class RetentionWorker:
     @property
     def next_ns(self) -> int:
         """The time at which `advance` next has work."""
-        return 0 if self._has_new_work or (self._may_write and self._is_behind) else self._next_ns
+        return 0 if self.has_new_work or (self._may_write and self._is_behind) else self._next_ns
 
     @property
-    def _has_new_work(self) -> bool:
+    def has_new_work(self) -> bool:
+        """Whether the rules or the pending purges have changed since the last step."""
         return self._rules is not self._engine.retention.rules or self._purges is not self._engine.purges
 
     def advance(self, now_ns: int) -> None:
         """Do the work that is due. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
-        if self._has_new_work:
+        if self.has_new_work:
             if self._pass is not None and self._job is self._pass:
                 self._first_row = self._pass.resume_key
             self.close()  # a running backfill could bring back a value that is to be purged
