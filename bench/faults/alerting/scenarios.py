@@ -156,7 +156,7 @@ def no_token(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.give_token()
 
 
-@scenario("A node is frozen", forbidden=("another key",))
+@scenario("A node is frozen", forbidden=("its key differs",))
 def frozen_node(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     pids = cluster.pause(node)
