@@ -222,9 +222,8 @@ class ClusterAdmin:
         for failure in failures:
             address, _, why = str(failure).partition(" ")
             by_reason.setdefault(why, []).append(address)
-        raise Unavailable(
-            "no node answers: " + "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
-        )
+        reasons = "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
+        raise Unavailable(f"no node answers: {reasons}; check the addresses, and that the nodes are running")
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
         """Send a request to one node. Raises NotReached if it is safe to try another node instead."""

@@ -187,7 +187,7 @@ class Drill:
         output = done.stdout
         revision = _number(r"\(revision (\d+)\)", output)
         expect(revision in revisions, f"the restored revision is not in {revisions}: {output}")
-        self._desk.roll_back(revision, _number(r"next revision is (\d+)", output), _number(r"([\d,]+) keys", output))
+        self._desk.roll_back(revision, _number(r"next revision is (\d+)", output), _number(r"([\d,]+) keys?", output))
         for node in VOTERS[1:]:
             site.cli(node, *command(node))
         site.start()

@@ -65,7 +65,7 @@ def test_a_server_that_is_not_a_node_is_reported() -> None:
     """The outcome of a write is then unknown, so the client retries it on the next node with the same WriteId."""
     with pytest.raises(Unknown, match="the server at host:1 did not respond with HTTP"):
         read(b"SSH-2.0-OpenSSH_9.2\r\n")
-    with pytest.raises(Unknown, match="not a VaultDB node but another server"):
+    with pytest.raises(Unknown, match="not the HTTP port of a VaultDB node"):
         decode_response(Increment("n"), RawResponse(200, {}, b"<html>"))
 
 
@@ -88,7 +88,7 @@ def test_a_server_that_answers_in_place_of_the_node_is_detected(response: RawRes
     from the monitor's port returned None for a key that exists.
     """
     for request in (Get("k"), GetMany(["k"]), Get("k", ReadLevel("stale")), Get("a//b")):
-        with pytest.raises(error, match="host:1 is not a VaultDB node but another server") as raised:
+        with pytest.raises(error, match="host:1 is not the HTTP port of a VaultDB node") as raised:
             decode_response(request, response, "host:1")
         assert type(raised.value) is error
 

@@ -102,6 +102,6 @@ def test_the_port_of_the_monitor_has_no_keys(node: Any, address: str) -> None:
         lambda: [*wrong.scan("price")],
     ):
         with pytest.raises(
-            Untrusted, match=f"127.0.0.1:{node.monitor_port} is not a VaultDB node but another server.*the monitor"
+            Untrusted, match=f"127.0.0.1:{node.monitor_port} is not the HTTP port of a VaultDB node.*the monitor"
         ):
             call()

@@ -52,7 +52,7 @@ def test_a_start_on_empty_disks_is_not_restored_by_default(archive, first, confi
     done = command(config, "restore", str(archive), *at)
     assert (done.exit_code, "--timeline" in done.output, first.timeline.name in done.output) == (1, True, True)
     done = command(config, "restore", str(archive), "--timeline", first.timeline.name)
-    assert "the cluster local (id first) as of 2023-11-14T22:13:23Z, and contains 1 keys" in done.output
+    assert "the cluster local (id first) as of 2023-11-14T22:13:23Z, and contains 1 key." in done.output
     assert "tape" not in done.output
 
 

@@ -18,6 +18,7 @@ from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import view
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, CorruptData
+from vaultdb.files.records import pluralize
 from vaultdb.maintenance import backup, progress, rebuild, stopped_node, verify
 from vaultdb.maintenance.archive import reader, replay, verification
 from vaultdb.maintenance.archive.store import Store, is_url, open_store
@@ -212,8 +213,8 @@ def _verify_archive(location: str) -> None:
 
 def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary) -> None:
     click.echo(
-        f"{name} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, as of"
-        f" {manifest.created}; state hash {found.digest}."
+        f"{name} is intact: {pluralize(found.keys, 'key')}, revision {manifest.revision},"
+        f" index {manifest.index}, as of {manifest.created}; state hash {found.digest}."
     )
 
 

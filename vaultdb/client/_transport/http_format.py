@@ -365,11 +365,12 @@ def _node_error(response: RawResponse, document: Document) -> VaultError:
 def _foreign_server_error(response: RawResponse, host: str, *, is_read: bool) -> VaultError:
     """Return the error for a response that came from a proxy or another server instead of a node."""
     status = response.status
-    server = response.headers.get(b"server", b"another server").decode("latin-1")
+    server = response.headers.get(b"server", b"").decode("latin-1")
     text = re.sub(r"(?s)<head>.*?</head>|<[^>]*>", " ", response.body[:1000].decode(errors="replace"))
     with contextlib.suppress(*_MALFORMED):
         text = str(json.loads(response.body)["detail"])
-    message = f"{host} is not a VaultDB node but {server}: HTTP status {status}, {' '.join(text.split())[:150]!r}"
+    problem = f"is not a VaultDB node but {server}" if server else "is not the HTTP port of a VaultDB node"
+    message = f"{host} {problem}: HTTP status {status}, {' '.join(text.split())[:150]!r}"
     if status in _TOO_LARGE:
         return _TOO_LARGE[status](message)
     if status in (408, 425, 429) or status >= 500 or (status < 300 and not is_read):
