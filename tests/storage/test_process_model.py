@@ -380,6 +380,7 @@ def test_a_new_rule_retains_the_writes_that_directly_follow_it(node: StorageNode
     try:
         run_until(lambda: node.consensus.socket.poll(0), "a subscription")
         node.consensus.expect(ipc.SUBSCRIBE)
+        run_until(lambda: not storage._scheduler.busy, "the jobs that were due at startup end")
         rule = entry((commands.PUT, [limits.RETENTION_KEY, encode_rules([PrefixRule(b"a")])]), origin=1)
         node.consensus.stream(1, [others(put(b"a", b"1")), rule, others(put(b"a", b"2"), put(b"a", b"3"))])
         run_until(lambda: engine.retention.complete.get(b"a") and engine.position().applied_index == 3, "the copy ends")
