@@ -114,7 +114,7 @@ def test_config_init_overwrites_nothing_unless_forced(run: Run, hosts: list[str]
     path.write_text("mine")
     refused = run("config", "init", str(path), *hosts)
     assert (refused.exit_code, path.read_text()) == (2, "mine")
-    assert refused.stderr.startswith("Error: my cluster.toml: already exists")
+    assert refused.stderr.startswith("Error: my cluster.toml: the file already exists")
     assert run("config", "init", str(path), "--force", *hosts).exit_code == 0
     assert "--config 'my cluster.toml'" in run("config", "init", str(path), "--force", *hosts).stdout
     assert config.load(path, environment={}).nodes

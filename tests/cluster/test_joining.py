@@ -256,7 +256,7 @@ def test_the_stored_identity_is_validated_against_the_options(config: Config, cl
         joining.join(config, "extra", {}, cluster)
     cluster.cluster_id = "ab" * 16
     cluster.rows.pop()
-    with pytest.raises(WrongIdentity, match=r"extra \(id 5\) was removed from the cluster; to join it again, empty"):
+    with pytest.raises(WrongIdentity, match=r"extra \(id 5\) was removed from the cluster; to rejoin, empty"):
         joining.join(config, "extra", {}, cluster)
     for damage in ("", "[]", "{}", '{"me": 1}'):
         node.identity_path.write_text(damage)

@@ -170,7 +170,7 @@ def test_columns_are_chosen_by_name_and_number(path: Path) -> None:
     assert pairs(read(path, text, keys=("2",), values=("4", "price"))) == {"SAP": '{"size": "3", "price": "2.50"}'}
     own = {"columns": ("s", "p", "q"), "header": False}
     assert pairs(read(path, "SAP,2,3\n", prefix="x/", **own)) == {"x/SAP": '{"p": "2", "q": "3"}'}
-    with pytest.raises(UnreadableFile, match='no column "bid", only id, symbol, price, size'):
+    with pytest.raises(UnreadableFile, match='no column "bid"; the columns are id, symbol, price, size'):
         read(path, text, keys=("bid",))
 
 
@@ -183,7 +183,7 @@ def test_a_key_may_be_made_of_several_columns(path: Path) -> None:
     }
     assert sources.inspect(path, None, ImportOptions(keys=("symbol", "time"))).document()["key"] == "symbol/time"
     (fault,) = read(path, "time,symbol,price\n10:31:58,,1\n", keys=("symbol", "time"))
-    assert str(fault) == "line 2: a part of the key is empty"
+    assert str(fault) == "line 2: a part of the key is empty; every key column or field must have a value"
     with pytest.raises(UnreadableFile, match="every column is part of the key"):
         read(path, text, keys=("symbol", "time", "price"))
 
@@ -220,7 +220,7 @@ def test_concatenated_headerless_files_may_have_a_bom_between_them(path: Path) -
 def test_an_extra_column_is_not_dropped_silently(path: Path) -> None:
     text = "value,a note,key\n1,x,a\n"
     with pytest.raises(
-        UnreadableFile, match="--value value, or all as a JSON object with --value value --value 'a note'"
+        UnreadableFile, match="--value value to import only that column, or --value value --value 'a note'"
     ):
         read(path, text)
     assert pairs(read(path, text, values=("value",))) == {"a": "1"}
@@ -248,7 +248,7 @@ def test_a_title_above_the_table_is_reported(path: Path) -> None:
         ("key,value\na,1,2\n", 2, "3 columns instead of 2"),
         ('key,value\na,"1\n2"\n,3\n', 4, "the key is empty"),
         ('key,value\na,1\nb,"trunca', 3, "a quotation mark is opened here, but never closed"),
-        ('key,value\na,"1" 2\n', 2, "within a cell twice"),
+        ('key,value\na,"1" 2\n', 2, "must be doubled"),
         (f"key,value\n{'k' * (limits.KEY_BYTES_MAX + 1)},1\n", 2, "4,097 bytes; the maximum is 4,096"),
         (f"key,value\na,{'v' * (limits.VALUE_BYTES_MAX + 1)}\n", 2, "1,048,577 bytes; the maximum is 1,048,576"),
         ("key,value\nä,é\nü,".encode() + b"\xfc\n", 3, "the byte 0xfc is not valid in utf-8"),

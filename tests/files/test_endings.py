@@ -167,7 +167,7 @@ def test_an_early_resume_continues_the_import(cluster: Cluster) -> None:
 
 def test_resuming_an_unknown_import_writes_nothing(cluster: Cluster) -> None:
     Path("rows.csv").write_text("key,value\na,1\n")
-    assert "leave out --resume" in run("import", "rows.csv", "--resume", status=1).stderr
+    assert "omit --resume" in run("import", "rows.csv", "--resume", status=1).stderr
     assert not cluster.written
 
 

@@ -76,7 +76,7 @@ def test_a_file_created_concurrently_at_the_target_is_kept(tmp_path: Path) -> No
 
 
 def test_files_added_concurrently_to_the_directory_are_kept(tmp_path: Path) -> None:
-    with pytest.raises(UnreadableFile, match="something else"), exporter.atomic_directory(tmp_path):
+    with pytest.raises(UnreadableFile, match="another process"), exporter.atomic_directory(tmp_path):
         (tmp_path / "a").write_text("theirs")
     assert [path.read_text() for path in tmp_path.iterdir()] == ["theirs"]
 
@@ -87,7 +87,7 @@ def test_nothing_is_overwritten_unless_requested(tmp_path: Path) -> None:
     with pytest.raises(UnreadableFile, match="--force"):
         exporter.check_target(target, is_directory=False, is_forced=False)
     exporter.check_target(target, is_directory=False, is_forced=True)
-    with pytest.raises(UnreadableFile, match="there is not a directory"):
+    with pytest.raises(UnreadableFile, match="there is no directory"):
         exporter.check_target(tmp_path / "none" / "x.csv", is_directory=False, is_forced=False)
     with pytest.raises(UnreadableFile, match="new or an empty directory"):
         exporter.check_target(tmp_path, is_directory=True, is_forced=True)
@@ -114,7 +114,10 @@ def test_a_new_volume_counts_as_empty(tmp_path: Path, monkeypatch: pytest.Monkey
     (tmp_path / "lost+found" / "#12").touch()
     monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path)
     exporter.check_target(tmp_path, is_directory=True, is_forced=False)
-    with pytest.raises(UnreadableFile, match="the same name"), exporter.atomic_directory(tmp_path) as place:
+    with (
+        pytest.raises(UnreadableFile, match="conflicts with the existing"),
+        exporter.atomic_directory(tmp_path) as place,
+    ):
         directory.write(place, "lost+found/a", b"1")
     with exporter.atomic_directory(tmp_path) as place:
         directory.write(place, "a", b"1")

@@ -45,7 +45,10 @@ def test_other_objects_need_the_key_field_to_be_specified(path: Path) -> None:
     assert read(path, line, keys=("symbol",)) == [ImportRecord(1, "SAP", b'{"price": 1.50, "size": "3"}')]
     assert read(path, line, keys=("symbol",), values=("price",), prefix="p/") == [ImportRecord(1, "p/SAP", b"1.50")]
     (fault,) = read(path, line)
-    assert str(fault) == 'line 1: there is no field "key", only "symbol", "price", "size"; choose the key with --key'
+    assert (
+        str(fault)
+        == 'line 1: there is no field "key" (available fields: "symbol", "price", "size"); choose the key with --key'
+    )
 
 
 @pytest.mark.parametrize(
@@ -114,7 +117,7 @@ def test_objects_in_a_document_are_identified_by_their_first_line(path: Path) ->
     good, number, bad, last = read(path, text)
     assert (good, last) == (ImportRecord(2, "a", b"1"), ImportRecord(6, "c", b"2"))
     assert str(number) == "line 4: not a JSON object: an object must start with { at column 1"
-    assert str(bad) == 'line 5: there is no field "value", only "key"'
+    assert str(bad) == 'line 5: there is no field "value" (available fields: "key")'
 
 
 @pytest.mark.parametrize("end", [2, 20, 40, 60, -1])
@@ -131,4 +134,4 @@ def test_a_key_may_be_several_fields_in_any_letter_case(path: Path) -> None:
         ImportRecord(1, "9.30:SAP", b"1.50")
     ]
     (fault,) = read(path, '{"a": "", "b": "1", "c": "2"}', keys=("a", "b"))
-    assert str(fault) == "line 1: a part of the key is empty"
+    assert str(fault) == "line 1: a part of the key is empty; every key column or field must have a value"

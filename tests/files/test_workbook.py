@@ -130,7 +130,7 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
         read(path)
     assert pairs(read(path, sheet="limits")) == {"Limits": "1"}
     assert pairs(read(path, sheet="Hidden")) == {"Hidden": "1"}
-    with pytest.raises(UnreadableFile, match='no sheet "x", only Sheet, Prices, Limits, Hidden'):
+    with pytest.raises(UnreadableFile, match='no sheet "x"; the sheets are Sheet, Prices, Limits, Hidden'):
         read(path, sheet="x")
     del book["Limits"]
     book.save(path)

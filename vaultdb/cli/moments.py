@@ -23,7 +23,11 @@ class MomentType(click.ParamType[int | datetime]):
         except BadRequest as error:
             self.fail(str(error), param, ctx)
         except ValueError:
-            self.fail(f"{text!r} is neither a revision nor a time, such as {EXAMPLES}", param, ctx)
+            self.fail(
+                f"{text!r} is neither a revision nor a time; use a revision number, or a time such as {EXAMPLES}",
+                param,
+                ctx,
+            )
 
 
 MOMENT = MomentType()

@@ -202,7 +202,7 @@ def _rejoin(
         raise WrongIdentity(f"{path} belongs to a different cluster than the node at --join")
     if not any(row["id"] == me.id and row["name"] == me.name for row in document["members"]):
         raise WrongIdentity(
-            f"{me.name} (id {me.id}) was removed from the cluster; to join it again, empty {path.parent} first"
+            f"{me.name} (id {me.id}) was removed from the cluster; to rejoin, empty {path.parent} first"
         )
     return replace(identity, members=(*_other_members(document, me.name), me))
 

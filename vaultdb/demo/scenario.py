@@ -69,8 +69,8 @@ def check_no_user_keys(client: Client[bytes]) -> None:
             earlier_quotes.add((LATEST_PREFIX + key.split("/")[1], value))
         elif (key in prices or key.startswith(LATEST_PREFIX)) and (key, value) not in earlier_quotes:
             raise Conflict(
-                f"the demo writes under {PREFIX} and {LATEST_PREFIX}, where this cluster has other data, such as"
-                f" {shown(key)}. Stop the cluster first, and the demo will start a temporary one"
+                f"cannot run the demo: it writes under {PREFIX} and {LATEST_PREFIX}, where this cluster has other data,"
+                f" such as {shown(key)}. Stop the cluster first, and the demo will start a temporary one"
             )
 
 

@@ -64,7 +64,7 @@ def _rows_of_sheet(
     for name, (left, _, right, bottom) in sheet.merged:
         if bottom > layout.skip and any(left <= number + 1 <= right for number in used):
             raise UnreadableFile(
-                f"{name} are merged cells, of which only the first has a value; unmerge them, or choose other columns"
+                f"{name} are merged cells, so only the first of them has a value; unmerge them, or choose other columns"
                 " with --value"
             )
 
@@ -104,7 +104,7 @@ def _rows(
 def _reason(error: csv.Error) -> str:
     if "unexpected end" in str(error) or "field larger" in str(error):
         return "a quotation mark is opened here, but never closed"
-    return f"{error} (write a quotation mark within a cell twice)"
+    return f"{error} (a quotation mark within a cell must be doubled)"
 
 
 def _record(location: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:

@@ -57,7 +57,9 @@ class CsvWriter:
         try:
             key.encode()
         except UnicodeEncodeError:
-            raise UnreadableFile(f"the key {shown(key)} is not UTF-8, which CSV requires; export JSON Lines") from None
+            raise UnreadableFile(
+                f"the key {shown(key)} is not UTF-8, which CSV requires; export as JSON Lines instead"
+            ) from None
         cells = [*self._parts(key), *self._cells(key, value)]
         escaped = [formulas.escape(cell) for cell in cells]
         # An import would take a row that equals the column names for a repeated header, so mark the real header to
@@ -84,7 +86,8 @@ class CsvWriter:
             text = value.decode()
         except UnicodeDecodeError:
             raise UnreadableFile(
-                f"the value of {shown(key)} is not text, which CSV cannot contain; export JSON Lines, or use --base64"
+                f"the value of {shown(key)} is not text, so it cannot be written to CSV; export as JSON Lines, or use"
+                " --base64"
             ) from None
         if not self._fields:
             return [text]
@@ -96,7 +99,7 @@ class CsvWriter:
         cells = [jsonlines.text_of(found[name]) if name in found else "" for name in self._fields]
         if not self._is_one_way and (len(cells) == 1 or jsonlines.object_of(self._fields, cells) != text):
             raise UnreadableFile(
-                f"the value of {shown(key)} would change if the file were imported again, because CSV columns are all "
-                "text; export JSON Lines, or accept this with --one-way"
+                f"the value of {shown(key)} would change if the file were imported again, because CSV columns are all"
+                " text; export as JSON Lines, or use --one-way to export it anyway"
             )
         return cells

@@ -62,8 +62,8 @@ def find_delimiter(sample: str) -> str:
             scores[delimiter] = counts.most_common(1)[0][1] / len(lines)
     if not scores:
         raise UnreadableFile(
-            "found only one column, but a key and a value need two; the columns are not separated by tabs, semicolons,"
-            " commas or bars, so name the separator with --delimiter"
+            "found only one column, but a key column and a value column are required; if the separator is not a tab,"
+            " semicolon, comma or vertical bar, specify it with --delimiter"
         )
     best = [delimiter for delimiter, score in scores.items() if score == max(scores.values())]
     if len(best) > 1 and "," in best and all("," not in _DECIMAL_COMMAS.sub("", line) for line in lines):

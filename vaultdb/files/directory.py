@@ -35,7 +35,7 @@ def check_complete(top: Path) -> None:
     """Raise UnreadableFile if `top` contains the temporary directory of an unfinished export."""
     for path in top.glob(PARTIAL_NAME.format("*")):
         raise UnreadableFile(
-            f"{path.name} belongs to an export that is in progress or was killed, so files are missing"
+            f"the directory is incomplete: {path.name} belongs to an export that is in progress or was killed"
         )
 
 
@@ -109,9 +109,9 @@ def write(top: Path, key: str, value: bytes) -> None:
                 stream.write(value)
     except FileExistsError:
         raise UnreadableFile(
-            f"{shown(key)} would have the same file name as another key; export JSON Lines instead"
+            f"{shown(key)} would have the same file name as another key; export as JSON Lines instead"
         ) from None
     except OSError as error:
         raise UnreadableFile(
-            f"{shown(key)} cannot be a file name: {error.strerror}; export JSON Lines instead"
+            f"{shown(key)} cannot be a file name: {error.strerror}; export as JSON Lines instead"
         ) from error

@@ -42,8 +42,8 @@ _BINARY_FORMATS = (
         b"\xd0\xcf\x11\xe0",
         "this is an old or encrypted Excel workbook; save the sheet as .xlsx or CSV first",
     ),
-    (b"\x1f\x8b", "this is compressed; unpack it first: gunzip -c FILE | vaultdb import -"),
-    (b"%PDF", "this is a PDF document"),
+    (b"\x1f\x8b", "this file is compressed; unpack it first: gunzip -c FILE | vaultdb import -"),
+    (b"%PDF", "this is a PDF document, which cannot be imported"),
 )
 ProgressCallback = Callable[[int], None]
 
@@ -123,8 +123,8 @@ def _fallback(text: bytes, at: int) -> TextEncoding:
         (one for one in words if _IMPLAUSIBLE_WORD.search(one)), word if foreign > max(2, len(letters) / 2) else None
     ):
         raise UnreadableFile(
-            f"the text is not UTF-8, and as {FALLBACK} it would contain words such as {odd[:30]!r}; name its encoding"
-            " with --encoding, such as cp1250, cp1251, gbk or shift_jis"
+            f"the text is not UTF-8, and decoding it as {FALLBACK} produces unlikely words such as {odd[:30]!r};"
+            " specify its encoding with --encoding, such as cp1250, cp1251, gbk or shift_jis"
         )
     return TextEncoding(FALLBACK, word)
 

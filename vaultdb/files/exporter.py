@@ -41,7 +41,7 @@ def atomic_file(target: Path) -> Iterator[Path]:
                 os.fsync(written.fileno())
         if target.exists():
             if is_new:
-                raise UnreadableFile("another file was created there in the meantime; use --force to replace it")
+                raise UnreadableFile("another process created this file during the export; use --force to replace it")
             _copy_permissions(partial, target.stat())
         partial.replace(target)
     finally:
@@ -88,10 +88,10 @@ def _move_up(partial: Path, target: Path) -> None:
     UnreadableFile.
     """
     if disks.names_in(target) != {partial.name}:
-        raise UnreadableFile("something else was created there in the meantime; export to another directory")
+        raise UnreadableFile("another process wrote to this directory during the export; export to another directory")
     if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
         raise UnreadableFile(
-            f"a key has the same name as the directory's {disks.LOST_AND_FOUND}; export to a new directory"
+            f"an exported key conflicts with the existing {disks.LOST_AND_FOUND} directory; export to a new directory"
         )
     disks.move_up(partial)
 
@@ -103,11 +103,11 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
     if is_directory and not disks.is_empty_or_missing(target):
         if target.is_dir():
             directory.check_complete(target)
-        raise UnreadableFile("already exists; export to a new or an empty directory")
+        raise UnreadableFile("the destination already exists; export to a new or an empty directory")
     if not is_directory and target.is_dir():
-        raise UnreadableFile("is a directory")
+        raise UnreadableFile("the destination is a directory; specify a file name, or use --format directory")
     if not is_directory and target.exists() and not is_forced:
-        raise UnreadableFile("already exists; use --force to replace it")
+        raise UnreadableFile("the file already exists; use --force to replace it")
 
 
 def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:

@@ -113,7 +113,9 @@ def read(
             if fields.keys() in _SCAN_FRAME_FIELDS:
                 continue
             if _KEY_BASE64 in fields and "key" not in fields and not keys:
-                raise ValueError("the key is not UTF-8, so only a Redis client can write it")
+                raise ValueError(
+                    "the key is not UTF-8, so it cannot be imported; only a Redis client can write such a key"
+                )
             names = tuple(_name_in(fields, name) for name in keys) or ("key",)
             key = join_key([_text(fields, name) for name in names], separator)
             yield make_record(
@@ -138,7 +140,7 @@ def fields_of(line: str) -> dict[str, str]:
         name, at = scanstring(line, at + 1, True)
         at = _after_space(line, at)
         if line[at : at + 1] != ":":
-            raise json.JSONDecodeError("expected a colon", line, at)
+            raise json.JSONDecodeError("expected a colon after the field name", line, at)
         begin = _after_space(line, at + 1)
         _, end = _decoder.raw_decode(line, begin)
         if name in fields:
@@ -183,7 +185,7 @@ def _text(fields: dict[str, str], name: str) -> str:
         names = ", ".join(map(shown, islice(fields, _NAMES_SHOWN))) or "none"
         more = ", …" if len(fields) > _NAMES_SHOWN else ""
         advice = "; choose the key with --key" if name == "key" else ""
-        raise ValueError(f"there is no field {shown(name)}, only {names}{more}{advice}") from None
+        raise ValueError(f"there is no field {shown(name)} (available fields: {names}{more}){advice}") from None
     if literal == "null":
         raise ValueError(f"the field {shown(name)} is null")
     return text_of(literal)
@@ -213,7 +215,7 @@ def from_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except ValueError as error:
-        raise ValueError(f"the {BASE64} is not valid: {error}") from None
+        raise ValueError(f"{BASE64} is not valid base64: {error}") from None
 
 
 def line_of(key: str, value: bytes) -> str:

@@ -107,7 +107,7 @@ def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLay
         del sample[0]
     text = "".join(sample)
     if not text.strip():
-        raise UnreadableFile("there are no rows")
+        raise UnreadableFile("there are no rows to import")
     delimiter = delimiter or dialect.find_delimiter(text)
     has_spaces = dialect.has_spaces(text, delimiter)
     numbered = dialect.sample_rows(sample, delimiter, has_spaces=has_spaces)
@@ -133,7 +133,7 @@ def _layout_of_rows(
     is the text of the first row, for an error message.
     """
     if not numbered:
-        raise UnreadableFile("there are no rows")
+        raise UnreadableFile("there are no rows to import")
     if options.header is not False and not options.skip and (above := dialect.lines_above(numbered)):
         raise UnreadableFile(
             f"{shown(title)} looks like a title above the table; to leave it out, use --skip {skip + above}"
@@ -189,7 +189,9 @@ def _choose_columns(
     number of empty columns left of the table.
     """
     if len(columns) < 2:
-        raise UnreadableFile("found only one column, but a key and a value need two; is --delimiter correct?")
+        raise UnreadableFile(
+            "found only one column, but a key column and a value column are required; check --delimiter"
+        )
     lower = [name.lower() for name in columns]
     keys = tuple(_position(columns, name) for name in options.keys) or (
         lower.index("key") if "key" in lower else margin,
@@ -198,13 +200,15 @@ def _choose_columns(
         return keys, tuple(_position(columns, name) for name in options.values)
     others = tuple(number for number in range(margin, len(columns)) if number not in keys)
     if not others:
-        raise UnreadableFile("every column is part of the key, so there is none for the value; choose one with --value")
+        raise UnreadableFile(
+            "every column is part of the key, so none is left for the value; choose a value column with --value"
+        )
     named = [columns[number] for number in others if lower[number] in ("value", BASE64)]
     if "key" in lower and named and len(others) > 1:
         every = " ".join(f"--value {shlex.quote(columns[number])}" for number in others)
         raise UnreadableFile(
-            f"there are other columns besides key and {named[0]}: import only that one with --value {named[0]}, or"
-            f" all as a JSON object with {every}"
+            f"the value is ambiguous, because there are other columns besides key and {named[0]}; use --value"
+            f" {named[0]} to import only that column, or {every} to import them all as a JSON object"
         )
     return keys, others
 
@@ -228,4 +232,4 @@ def _position(columns: Sequence[str], wanted: str) -> int:
     number = _number(wanted)
     if number is not None and 1 <= number <= len(columns):
         return number - 1
-    raise UnreadableFile(f"there is no column {shown(wanted)}, only {', '.join(columns)}")
+    raise UnreadableFile(f"there is no column {shown(wanted)}; the columns are {', '.join(columns)}")

@@ -56,7 +56,10 @@ def address_of(url: str) -> tuple[RedisAddress, Trust | None]:
     if parts.scheme not in ("redis", "rediss") or not parts.hostname or not database.isdecimal() or "#" in url:
         raise _invalid(url, _FORM)
     if not files.keys() <= set(_TLS_FILES if parts.scheme == "rediss" else ()):
-        raise _invalid(url, f"the only parameters are {', '.join(_TLS_FILES)}, for rediss://")
+        raise _invalid(
+            url,
+            f"unsupported query parameter; rediss:// accepts only {', '.join(_TLS_FILES)}, and redis:// accepts none",
+        )
     user, password = (None if part is None else unquote(part) for part in (parts.username, parts.password))
     trust = Trust(*(files.get(name) for name in _TLS_FILES)) if parts.scheme == "rediss" else None
     return RedisAddress(parts.hostname, port, int(database), user, password), trust
@@ -133,6 +136,6 @@ class RedisClient:
         while (reply := self._reader.gets()) is _INCOMPLETE:
             data = self._socket.recv(1 << 16)
             if not data:
-                raise OSError("it has closed the connection")
+                raise OSError("the server closed the connection")
             self._reader.feed(data)
         return reply

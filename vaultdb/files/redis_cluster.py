@@ -23,7 +23,7 @@ def primaries(client: RedisClient) -> list[RedisAddress]:
         (greeting,) = client.pipeline([["HELLO"]])  # always permitted, but unknown before Redis 6
         if isinstance(greeting, list) and _mode(greeting) == b"cluster":
             raise Unavailable(
-                f"{client.address} belongs to a Redis Cluster, and did not say which nodes have the other keys: {slots}"
+                f"{client.address} belongs to a Redis Cluster, but the request to list its nodes failed: {slots}"
             )
         return [client.address]
     covered = sum(last - first + 1 for first, last, *_ in slots)

@@ -208,8 +208,8 @@ def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> di
             if "unknown command" in str(reply).lower():
                 return {}
             raise Unavailable(
-                f"could not check whether hash fields on {source.address} expire: {reply}; allow HPTTL, or copy all "
-                "fields as permanent with --persist-fields"
+                f"could not check whether hash fields on {source.address} expire: {reply}; allow the Redis user to run"
+                " HPTTL, or use --persist-fields to copy all fields without expiry"
             )
     return {key: found[key]._replace(field_ttls=reply) for key, reply in zip(fields, replies, strict=True)}
 

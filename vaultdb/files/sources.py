@@ -79,13 +79,13 @@ def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> Impo
         size = sum(found.stat().st_size for found in directory.files(path) if found.is_file())
         return ImportSource(path, "directory", options, size)
     if kind == "directory":
-        raise UnreadableFile("this is not a directory")
+        raise UnreadableFile("--format directory was specified, but this is not a directory")
     size = path.stat().st_size
     if size == 0:
         raise UnreadableFile("the file is empty")
     if kind in (None, "csv") and workbook.is_workbook(path):
         if options.encoding or options.delimiter:
-            raise UnreadableFile("--encoding and --delimiter are for CSV, and this is a workbook")
+            raise UnreadableFile("--encoding and --delimiter are for CSV, and cannot be used with a workbook")
         sheet = workbook.find_sheet(path, options.sheet)
         return ImportSource(path, "csv", options, size, layout=layout.detect_in_sheet(sheet, options))
     if options.sheet:
@@ -96,7 +96,7 @@ def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> Impo
     if kind == "csv":
         return ImportSource(path, kind, options, size, layout=layout.detect(path, coding, options))
     if options.delimiter or options.header is not None or options.columns or options.skip:
-        raise UnreadableFile("--delimiter, --header, --columns and --skip are for CSV, and this is JSON")
+        raise UnreadableFile("--delimiter, --header, --columns and --skip are for CSV, and cannot be used with JSON")
     return ImportSource(path, kind, options, size, coding=coding, is_document=jsonlines.is_document(first))
 
 

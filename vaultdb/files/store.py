@@ -155,14 +155,18 @@ class TransferStore:
             elif "count" in row:
                 return
             else:
-                raise Unavailable(f"{address} stopped sending: {row.get('error', row)}")
+                raise Unavailable(
+                    f"{address} stopped sending keys before the end of the range: {row.get('error', row)}"
+                )
 
     def _request(self, method: str, path: str, body: bytes = b"", headers: Headers = ()) -> dict[str, Any]:
         node = self._nodes[0]
         response = node.request(method, path, body, headers)
         document = response.document()
         if document is None:
-            raise Unknown(f"{node.address} did not answer: HTTP status {response.status} without a JSON object")
+            raise Unknown(
+                f"{node.address} sent an invalid response: HTTP status {response.status} without a JSON object"
+            )
         if response.status != 200:
             raise response.error()
         return document

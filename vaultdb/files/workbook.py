@@ -72,7 +72,9 @@ def find_sheet(path: Path, wanted: str | None) -> WorkbookSheet:
         for sheet in sheets:
             if sheet.name.casefold() == wanted.casefold():
                 return sheet
-        raise UnreadableFile(f"there is no sheet {shown(wanted)}, only {', '.join(sheet.name for sheet in sheets)}")
+        raise UnreadableFile(
+            f"there is no sheet {shown(wanted)}; the sheets are {', '.join(sheet.name for sheet in sheets)}"
+        )
     visible = [sheet for sheet, one in zip(sheets, found, strict=True) if one.sheet_state == "visible"]
     filled = [sheet for sheet in visible if any(any(row) for _, row in sheet.rows())]
     if len(filled) > 1:

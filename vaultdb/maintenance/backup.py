@@ -45,11 +45,13 @@ def check_target(target: Path) -> None:
     partial = _staging_path(target)
     nearest = nearest_existing(target)
     if not nearest.exists():
-        raise Unavailable(f"{nearest} is a link to {nearest.readlink()}, which does not exist")
+        raise Unavailable(
+            f"cannot create the backup: {nearest} is a link to {nearest.readlink()}, which does not exist"
+        )
     if not nearest.is_dir():
-        raise Unavailable(f"{nearest} is not a directory")
+        raise Unavailable(f"cannot create the backup: {nearest} is not a directory")
     if not os.access(nearest, os.W_OK | os.X_OK):
-        raise Unavailable(f"{nearest} is not writable")
+        raise Unavailable(f"cannot create the backup: {nearest} is not writable")
     if partial.exists():
         raise Unavailable(f"{partial} belongs to a backup that is in progress or was interrupted; delete it first")
     if not disks.is_empty_or_missing(target):

@@ -124,7 +124,10 @@ class Rebuild:
             else:
                 row = find_member(self._cluster.members(), self._name)
                 if row is None or not (row["connected"] and row["caught_up"]):
-                    raise Unavailable(f"an earlier rebuild of {self._name} was interrupted before it replaced the data")
+                    raise Unavailable(
+                        f"an earlier rebuild of {self._name} was interrupted before it replaced the data; run `vaultdb"
+                        f" rebuild {self._name}` to resume it"
+                    )
             self._clean_up(self._config.data_path / plan.aside, discard=False)
 
     def _catch_up(

@@ -106,8 +106,8 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
                 " use `rebuild`"
             )
         raise Unavailable(
-            f"{name} is running in another cluster with the same name. Add this node to that cluster without its old"
-            " data or, if that cluster lacks the data you need, stop all its nodes first"
+            f"cannot recover, because {name} is running in another cluster with the same name. Add this node to that"
+            " cluster without its old data. If that cluster lacks data that you need, stop all its nodes and try again"
         )
     if "last_term" not in consensus:
         raise _cannot_compare(probed, "its release does not report the term of its last entry")

@@ -160,7 +160,7 @@ def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redi
     with redis_server(cluster_enabled="yes", cluster_port=free_ports(1)) as alone:
         redis.Redis(port=alone).acl_setuser("some", enabled=True, passwords=["+p"], keys=["*"], commands=["+@read"])
         done = node.launch("import-redis", f"redis://some:p@127.0.0.1:{alone}", is_checked=False)
-    assert "belongs to a Redis Cluster, and did not say which nodes have the other keys: NOPERM" in done.stderr
+    assert "belongs to a Redis Cluster, but the request to list its nodes failed: NOPERM" in done.stderr
 
 
 def test_a_redis_that_speaks_tls(node: LocalCluster, target: redis.Redis, tmp_path: Path) -> None:

@@ -44,7 +44,7 @@ def run_archiver(options: ClusterOptions, node: str | None, stopped: bool) -> No
     configuration = options.local_cluster().config
     if not configuration.backup.archive:
         raise ConfigInvalid(
-            "backup.archive", ["is not set; set it to a directory, or to a URL such as s3://bucket/path"]
+            "backup.archive", ["no archive location is set; specify a directory, or a URL such as s3://bucket/path"]
         )
     logs.configure(configuration.logging, process="archiver")
     if stopped:

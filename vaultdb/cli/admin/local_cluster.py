@@ -126,7 +126,7 @@ def stop(
     if not cluster.launcher and not running:
         click.echo("Nothing is running here.")
         if hint := _other_data_hint(options, cluster.config):
-            click.echo(f"The cluster {hint}.", err=True)
+            click.echo(f"{hint}.", err=True)
     elif cluster.launcher and not elsewhere:
         click.echo("The cluster is stopped.")
     else:
@@ -163,7 +163,8 @@ def _other_data_hint(options: ClusterOptions, configuration: Config) -> str:
     path = options.file()
     found = record.data_dirs_started_with(configuration, path) if path and options.data_dir is None else []
     return (
-        f"that was started with {path} is running with a different data directory; use --data {shlex.quote(found[0])}"
+        f"The cluster that was started with {path} is running with a different data directory; use --data"
+        f" {shlex.quote(found[0])}"
         if found
         else ""
     )
@@ -241,7 +242,7 @@ def restart(options: ClusterOptions, name: str) -> None:
             f"{node.name} is not managed by the launcher; start it with its original `vaultdb node` command"
         )
     if not launched and (hint := _other_data_hint(options, configuration)):
-        raise Unavailable(f"the cluster {hint}")
+        raise Unavailable(f"cannot restart {node.name}. {hint}")
     warn = partial(click.echo, err=True)
     if cluster.is_outdated:
         warn("An earlier release started the cluster, so the node keeps its configuration until `stop` and `start`.")

@@ -98,7 +98,7 @@ def _confirm(end: LogEnd, *, yes: bool) -> None:
         return
     click.echo(f'Type "{CONFIRMATION}" to continue: ', nl=False)
     if sys.stdin.readline().strip() != CONFIRMATION:
-        raise Unavailable("not confirmed, so nothing was changed. In a script, use --yes")
+        raise Unavailable("the recovery was not confirmed, so nothing was changed. In a script, use --yes")
 
 
 COMMANDS = (recover_cluster,)

@@ -59,7 +59,7 @@ def history(
         changes = client.changes(prefix, from_revision=first, to_revision=last, limit=limit)
         _show_changes(changes, as_csv=as_csv, as_json=as_json, as_hex=as_hex)
     elif prefix is not None or not words or words[:-1] not in ((), ("purge",)):
-        raise click.UsageError("Specify KEY, purge KEY or --prefix TEXT.")
+        raise click.UsageError("Specify KEY, `purge KEY` or --prefix TEXT, as in `vaultdb history price`.")
     elif as_csv or first is not None or last is not None:
         raise click.UsageError("--from, --to and --csv require --prefix.")
     elif len(words) == 1:
@@ -240,7 +240,9 @@ def _revert_in_steps(client: Client[bytes], steps: list[RevertPreview[bytes]]) -
                 done += len(step.differences)
                 advance(len(step.differences))
     except PreconditionFailed as error:
-        raise PreconditionFailed("a key was modified while the revert was in progress", 0) from error
+        raise PreconditionFailed(
+            "a key was modified while the revert was in progress, so the revert was stopped", 0
+        ) from error
     finally:
         if done < total:
             click.echo(f"Stopped after {done} of {total} keys. Run the command again for the rest.", err=True)

@@ -80,7 +80,7 @@ def _operation(operation: Any) -> Operation:
             return Delete(key.decode())
         case [commands.GET, key]:
             return Get(key.decode())
-    raise AssertionError(f"the parser returned an unknown operation: {operation!r}")
+    raise AssertionError(f"internal error: the parser returned an unknown operation: {operation!r}")
 
 
 def document(done: list[Operation], outcome: Outcome) -> Fields:

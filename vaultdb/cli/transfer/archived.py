@@ -51,7 +51,7 @@ def exported(
             if running := _running_node(options, nodes, cacert):
                 raise Unavailable(
                     f"cannot ask the running node {running} which keys have been purged: {error}. Check your token, or"
-                    " stop the nodes to rely on the purges in the archive"
+                    " stop the nodes to apply only the purges recorded in the archive"
                 ) from error
             _warn(f"the cluster cannot be reached, so only the purges recorded in the archive are applied: {error}")
         keys = resources.enter_context(archived_keys(archive, timeline, moment, prefix, store, _warn))

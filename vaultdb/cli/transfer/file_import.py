@@ -92,7 +92,8 @@ def _write(
         raise UnreadableFile(f"{interrupted}: continue with --resume, or start from the beginning with --restart")
     if resume and before is None:
         raise UnreadableFile(
-            "there is no earlier import of these rows into this cluster; leave out --resume to start one"
+            "cannot resume, because there is no earlier import of these rows into this cluster; omit --resume to start"
+            " a new import"
         )
     current = (
         before if before is not None and resume else ImportJournal.begin(journal_dir, cluster_id, checked.fingerprint)

@@ -123,5 +123,5 @@ def _read_line(connection: socket.socket) -> bytes:
         part = connection.recv(_LINE_BYTES_MAX)
         line += part
         if not part or len(line) > _LINE_BYTES_MAX:
-            raise ValueError("the control message is incomplete or too long")
+            raise ValueError("the message on the launcher's control socket is incomplete or too long")
     return line

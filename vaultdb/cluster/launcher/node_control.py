@@ -71,6 +71,6 @@ def restart(
         if clock.ms_until(deadline_ns) <= 0:
             raise Unavailable(
                 f"{node.name} still does not serve requests after {START_DEADLINE_MS // 1000} s"
-                f" ({observed.not_ready_reason or observed.activity}); it keeps trying, see `logs {node.name}`"
+                f" ({observed.not_ready_reason or observed.activity}). It will keep trying; see `logs {node.name}`"
             )
         clock.sleep_ms(_POLL_MS)

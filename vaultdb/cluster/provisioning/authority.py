@@ -103,7 +103,7 @@ def _write(path: Path, data: bytes, mode: int) -> None:
             file.write(data)
         draft.replace(path)
     except OSError as error:
-        raise ConfigInvalid(str(path), [f"cannot be written: {error.strerror}"]) from error
+        raise ConfigInvalid(str(path), [f"the file cannot be written: {error.strerror}"]) from error
 
 
 def _read(certificate: Path, key: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
@@ -111,13 +111,13 @@ def _read(certificate: Path, key: Path) -> tuple[x509.Certificate, ec.EllipticCu
         signer = serialization.load_pem_private_key(key.read_bytes(), None)
         authority = x509.load_pem_x509_certificates(certificate.read_bytes())[-1]
     except OSError as error:
-        raise ConfigInvalid(str(error.filename), [f"cannot be read: {error.strerror}"]) from error
+        raise ConfigInvalid(str(error.filename), [f"the file cannot be read: {error.strerror}"]) from error
     except (ValueError, TypeError) as error:
         raise ConfigInvalid(
-            f"{certificate}, {key}", ["must be a certificate and its private key in PEM format"]
+            f"{certificate}, {key}", ["these files must be a certificate and its private key in PEM format"]
         ) from error
     if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != authority.public_key():
-        raise ConfigInvalid(str(key), [f"does not match the certificate {certificate}"])
+        raise ConfigInvalid(str(key), [f"this private key does not match the certificate {certificate}"])
     return authority, signer
 
 

@@ -71,7 +71,7 @@ def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[st
     member_lines = [f"{row['name']} {known}" for row in members for known in row.get("public_keys", ())]
     if len(lines) == 1 and not member_lines:
         advice = "copy the file from another node, or run `vaultdb cluster upgrade` there, which shares the keys"
-        raise ConfigInvalid(str(path), [f"does not contain the public keys of the other nodes; {advice}"])
+        raise ConfigInvalid(str(path), [f"this file does not contain the public keys of the other nodes; {advice}"])
     wanted = [*member_lines, f"{name} {key}"]
     if missing := [line for line in dict.fromkeys(wanted) if line not in lines]:
         write_public(path, "\n".join([*lines, *missing, ""]).encode())
@@ -84,9 +84,9 @@ def public_key_of(config: Config, name: str) -> str:
     try:
         secret = X25519PrivateKey.from_private_bytes(base64.b64decode(path.read_bytes()))
     except OSError as error:
-        raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
+        raise ConfigInvalid(str(path), [f"the peer key file cannot be read: {error.strerror}"]) from error
     except ValueError as error:
-        raise ConfigInvalid(str(path), ["must contain a 32-byte key in base64"]) from error
+        raise ConfigInvalid(str(path), ["the peer key file must contain a 32-byte key in base64"]) from error
     return _base64_line(secret.public_key().public_bytes_raw()).decode().strip()
 
 
@@ -101,13 +101,13 @@ def find_public_key(config: Config, name: str) -> str:
     path = Path(config.security.peers_file)
     if listed := read_keys(path).get(name):
         return encode_key(listed[-1])
-    raise ConfigInvalid(str(path), [f"contains no key for {name}; run this command on the host of {name}"])
+    raise ConfigInvalid(str(path), [f"this file contains no key for {name}; run this command on the host of {name}"])
 
 
 def add_authority(config: Config) -> Path:
     """Create another CA, which signs all certificates from now on, and return the CA file. Earlier CAs stay trusted."""
     if not config.security.ca_file:
-        raise ConfigInvalid("security", ["ca_file is not set"])
+        raise ConfigInvalid("security", ["cannot add a certificate authority, because ca_file is not set"])
     path = Path(config.security.ca_file)
     CertificateAuthority.create(path, config.cluster.name)
     return path

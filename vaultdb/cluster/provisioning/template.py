@@ -84,5 +84,5 @@ def write(path: Path, text: str, *, overwrite: bool) -> None:
             file.write(text)
     except FileExistsError as error:
         raise ConfigInvalid(
-            str(path), ["already exists; choose another file, or use --force to overwrite it"]
+            str(path), ["the file already exists; choose another file, or use --force to overwrite it"]
         ) from error

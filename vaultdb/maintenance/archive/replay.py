@@ -42,7 +42,7 @@ def until_of(moment: int | datetime | None) -> Until:
         return Until(revision=moment)
     time_ms = round(moment.timestamp() * 1_000_000) // 1000
     if time_ms > clock.wall_ms() + _CLOCK_SKEW_MS:
-        raise BadRequest(f"{time_text(time_ms)} is in the future")
+        raise BadRequest(f"cannot replay the archive up to {time_text(time_ms)}, because that time is in the future")
     return Until(time_ms=time_ms)
 
 

@@ -161,7 +161,10 @@ class LogShipper:
     def _read(self, after: int | None) -> LogPage:
         page = self._source.read_log(after)
         if page.timeline != self._timeline.name:
-            raise Unavailable(f"the cluster is no longer on the timeline {self._timeline.name}")
+            raise Unavailable(
+                f"cannot continue the archive timeline {self._timeline.name}, because the cluster has left it, for"
+                " example after a restore; the archiver will switch to the current timeline"
+            )
         self.cluster_id = page.cluster_id
         return page
 

@@ -41,7 +41,7 @@ class _StoppedLog(NamedTuple):
         entries = []
         if after is not None and after < self.head.index:
             if after < self.log.base_index:
-                raise Compacted(f"the node no longer has the log entry {after + 1}")
+                raise Compacted(f"cannot archive the log entry {after + 1}, because the node has already discarded it")
             entries = self.log.payloads(after + 1)[: min(self.head.index - after, limits.LOG_READ_ENTRIES_MAX)]
         return LogPage(entries, self.head, self.timeline, self.cluster_id)
 
@@ -76,8 +76,8 @@ def archive_tail(config: Config, store: Store) -> Position:
                     raise Unavailable(f"{store.location}: {missing}")
             if faults:
                 raise Unavailable(
-                    f"revision {revision} is archived, but a node that cannot be read may have later writes:"
-                    f" {' '.join(faults).rstrip('.')}"
+                    f"revision {revision} is archived, but later writes may be missing, because a node's data cannot be"
+                    f" read: {' '.join(faults).rstrip('.')}"
                 )
             return head
     except OSError as error:

@@ -195,7 +195,9 @@ class Upkeep:
             manifest = backup.receive(stream, size_bytes, directory, self._raise_if_cancelled)
         self._wait_for_log(manifest.index)
         if manifest.cluster_id != self._shipper.cluster_id:
-            raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
+            raise Unavailable(
+                f"the base backup was discarded, because it came from another cluster (id {manifest.cluster_id})"
+            )
         return manifest
 
     def _check(self) -> None:
@@ -208,8 +210,10 @@ class Upkeep:
                     self._config, self._timeline, expected.index, scratch, self.cancelled
                 )
             if digest != expected.digest:
-                hashes = f"the state hash {digest}, but {expected.node} has {expected.digest}"
-                raise CorruptData(f"at index {expected.index}, the restored data has {hashes}")
+                raise CorruptData(
+                    f"the test restore does not match the cluster: at index {expected.index}, the restored data has the"
+                    f" state hash {digest}, but {expected.node} has {expected.digest}"
+                )
             if has_rules:
                 with self._scratch() as scratch:
                     self._download(scratch / "base")
@@ -248,7 +252,7 @@ class Upkeep:
 
     def _raise_if_cancelled(self, _bytes: int = 0) -> None:
         if self.cancelled.is_set():
-            raise Unavailable("this archiver is no longer active")
+            raise Unavailable("archive maintenance was cancelled, because this archiver is no longer active")
 
     def _lease_guard(self) -> Callable[..., None]:
         """Return a function that raises Unavailable unless the lease has been held ever since this call. After a lapse,
@@ -259,7 +263,7 @@ class Upkeep:
         def require_lease(_bytes: int = 0) -> None:
             self._raise_if_cancelled()
             if not tenure or self._tenure() != tenure:
-                raise Unavailable("this archiver's lease has expired")
+                raise Unavailable("cannot modify the archive, because this archiver's lease has expired")
 
         return require_lease
 
