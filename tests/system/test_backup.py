@@ -205,7 +205,7 @@ def test_rebuilding_needs_a_quorum_and_for_the_leader_also_force(cluster: LocalC
     assert cluster.put(0, "k", "v").status == 200
     leader = cluster.leader()
     refused = cluster.launch("rebuild", f"node{leader}", is_checked=False)
-    assert "leads" in refused.stderr
+    assert "is the leader" in refused.stderr
     cluster.launch("rebuild", f"node{leader}", "--force", "--discard")
     cluster.digests()
     assert not list(cluster.directory.glob("*.damaged-*"))
