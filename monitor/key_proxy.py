@@ -132,7 +132,7 @@ async def _merged_load(collector: Collector) -> dict[str, Any]:
 
     await asyncio.gather(*map(fetch, collector.nodes))
     if not reports:
-        raise Unavailable("no node reports its load; {}: {}".format(*min(missing.items())))
+        raise Unavailable("cannot get load statistics from any node ({}: {})".format(*min(missing.items())))
     return load.merge(reports) | {"missing": missing}
 
 
@@ -156,7 +156,7 @@ async def _forward(
                 raise Unknown(f"the outcome of the write is unknown; no response from {last_error}") from error
         finally:
             client.close()
-    raise Unavailable(f"no node answers; {last_error}")
+    raise Unavailable(f"cannot reach any node (last tried {last_error})")
 
 
 def _client(collector: Collector, node: TrackedNode, timeout_ms: int) -> StatusClient:

@@ -60,5 +60,5 @@ class LoginSessions:
             login.checked_ns = monotonic_ns()
             if await self._check_token(login.token) is False:
                 self._sessions.pop(name, None)
-                raise Unauthorized("the token is no longer valid")
+                raise Unauthorized("the token is no longer valid; log in again")
         return login.token

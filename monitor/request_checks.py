@@ -19,7 +19,7 @@ from vaultdb.errors import BadRequest, Forbidden, TooLarge, shown
 def read_body(bytes_max: int) -> bytes:
     """Return the body. Raises BadRequest if it is longer than `bytes_max`."""
     call = current_call()
-    assert call is not None, "the monitor must run on VaultDB's own HTTP server"
+    assert call is not None, "internal error: the monitor must run on VaultDB's own HTTP server"
     try:
         return call.read_body(bytes_max)
     except TooLarge as error:

@@ -78,7 +78,7 @@ class SilenceApi:
             silenced = [silence.node for silence in self._silences.current]  # the node may have been removed since
             node = str(wanted["node"]) if wanted["node"] in silenced else self._node_name(wanted["node"])
             if not self._silences.end(node):
-                raise NotFound(f"alerts {f'about {node}' if node else 'of any kind'} are not silenced")
+                raise NotFound(f"there is no silence to end for {node or 'the whole cluster'}")
             return
         node = self._node_name(wanted["node"])
         duration_ms, reason = wanted.get("duration_ms"), wanted.get("reason") or ""

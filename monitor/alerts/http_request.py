@@ -93,7 +93,7 @@ def send_request(url: str, content: dict[str, Any] | None = None) -> None:
             response = connection.getresponse()
             response.close()
     except TimeoutError as error:
-        raise DeliveryFailed(f"no answer within {_TIMEOUT_S:.0f} s{via}") from error
+        raise DeliveryFailed(f"the receiver sent no answer within {_TIMEOUT_S:.0f} s{via}") from error
     except (OSError, UnicodeError) as error:  # UnicodeError means an invalid host name
         reason = tls.reason(error) if isinstance(error, OSError) else "the URL has an invalid host name"
         raise DeliveryFailed(reason[:1].lower() + reason[1:] + via) from error

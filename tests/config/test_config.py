@@ -153,7 +153,7 @@ def test_all_faults_are_reported_together(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ("", "node: at least one [[node]] table is needed"),
+        ("", "node: no nodes are configured; at least one [[node]] table is needed"),
         ("node = 3", "node: must be a valid array (value 3)"),
         ("nodes = 3" + NODE, "nodes: unknown field; define members in [[node]] tables"),
         (NODE + NODE.replace("000\n", "001\n"), "node: id 0 is used twice; name 'node0' is used twice"),
@@ -311,9 +311,11 @@ def test_a_directory_may_have_any_name(tmp_path: Path, monkeypatch: pytest.Monke
 def test_values_that_are_not_valid_text_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Python represents bytes that are not UTF-8 as surrogates, and RocksDB does not accept such paths."""
     path = "/srv/\udcff"
-    assert faults(tmp_path, NODE, f"data_dir={path}") == [f"--set data_dir={path}: is not UTF-8"]
-    assert faults(tmp_path, NODE, "\udcff=1") == ["--set \udcff=1: is not UTF-8"]
-    assert faults(tmp_path, NODE, environment={"VAULTDB_DATA_DIR": path}) == ["VAULTDB_DATA_DIR: is not UTF-8"]
+    assert faults(tmp_path, NODE, f"data_dir={path}") == [f"--set data_dir={path}: the setting is not UTF-8 text"]
+    assert faults(tmp_path, NODE, "\udcff=1") == ["--set \udcff=1: the setting is not UTF-8 text"]
+    assert faults(tmp_path, NODE, environment={"VAULTDB_DATA_DIR": path}) == [
+        "VAULTDB_DATA_DIR: the setting is not UTF-8 text"
+    ]
     with pytest.raises(ConfigInvalid, match="data_dir: must be a path in UTF-8"):
         config.load(tmp_path / "test.toml", environment={}, data_dir=path)
     assert faults(tmp_path, f'data_dir = "a\\u0000b"{NODE}')[0].startswith("data_dir: must not contain a NUL character")
@@ -403,11 +405,13 @@ def test_socket_paths_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(tempfile, "tempdir", f"{base}/{'x' * (spare - 1)}")
     load(tmp_path, NODE)
     monkeypatch.setattr(tempfile, "tempdir", f"{base}/{'x' * spare}")
-    assert faults(tmp_path, NODE) == ["TMPDIR: the socket path would have 108 bytes; the limit is 107"]
+    assert faults(tmp_path, NODE) == [
+        "TMPDIR: the socket path would have 108 bytes; the limit is 107, so set TMPDIR to a shorter path"
+    ]
 
 
 def test_unknown_node_id(tmp_path: Path) -> None:
-    with pytest.raises(ConfigInvalid, match="7 is not a member; the configuration has 0, 1"):
+    with pytest.raises(ConfigInvalid, match="7 is not a member; the configuration lists only the ids 0, 1"):
         load(tmp_path, NODE + SECOND).node(7)
 
 

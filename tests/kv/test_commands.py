@@ -61,8 +61,8 @@ def test_commands_at_the_limits_are_valid(make: Callable[[], commands.Command]) 
         (lambda: commands.txn([], [commands.op_get(b"k")] * (limits.COMMAND_OPERATIONS_MAX + 1)), TooLarge, "10000"),
         (lambda: commands.txn([], [commands.op_put(b"k", bytes(limits.VALUE_BYTES_MAX))] * 4), TooLarge, "4194304"),
         (lambda: commands.compare_revision(b"k", -1), BadRequest, "revision is -1"),
-        (lambda: commands.compare_value(b"k", b"v", 6), BadRequest, "operator is 6"),
-        (lambda: commands.compare_exists(b"k", 1), BadRequest, "exists is 1"),  # type: ignore[arg-type]
+        (lambda: commands.compare_value(b"k", b"v", 6), BadRequest, "operator code 6"),
+        (lambda: commands.compare_exists(b"k", 1), BadRequest, "true or false, not 1"),  # type: ignore[arg-type]
         (lambda: commands.increment(b"k", 2**63), BadRequest, "delta"),
         (lambda: commands.increment(b"k", True), BadRequest, "delta"),
         (lambda: commands.increment(b"k", 1, 2, 1), BadRequest, "minimum 2 is above"),

@@ -113,7 +113,7 @@ def test_searches_count_against_the_limits_of_an_entry(node: Node, monkeypatch: 
 def test_the_prefix_leaves_room_for_the_number() -> None:
     longest = b"p" * limits.TAPE_PREFIX_BYTES_MAX
     assert len(entry_key(commands.append(longest, b"").prefix, limits.TAPE_NUMBER_MAX)) == limits.KEY_BYTES_MAX
-    with pytest.raises(TooLarge, match="room for the number"):
+    with pytest.raises(TooLarge, match="room for the entry number"):
         commands.append(longest + b"p", b"")
     with pytest.raises(BadRequest, match="prefix is empty"):
         commands.op_last(b"")

@@ -85,7 +85,10 @@ def test_a_nodes_error_message_is_passed_through(node: FakeNode, silent_port: in
         answered, _, body = KeyBrowser(silent_port, node.port).request("GET", "/api/keys?prefix=")
         assert (answered, body) == (code, problem)
     answered, _, body = KeyBrowser(silent_port).request("GET", "/api/keys?prefix=")
-    assert (answered, json.loads(body)["detail"]) == (503, "no node answers; node0: connection refused")
+    assert (answered, json.loads(body)["detail"]) == (
+        503,
+        "cannot reach any node (last tried node0: connection refused)",
+    )
 
 
 @pytest.mark.parametrize("has_login", [True, False])

@@ -248,7 +248,7 @@ class TestLearners:
         cluster.tick(0, count=3)
         cluster.settle(only=lambda message: not isinstance(message, Append) or message.dst != 3)
         for joint in (False, True):
-            with pytest.raises(ChangeRefused, match="node 3 has not caught up: it lacks 7 entries"):
+            with pytest.raises(ChangeRefused, match=r"node 3 has not caught up with the leader \(7 log entries"):
                 cluster[0].propose_membership([voter(3)], joint=joint)
         for _ in range(4):
             cluster.heartbeat(0)
@@ -266,7 +266,7 @@ class TestLearners:
         cluster.isolate(3)
         cluster.propose(0, b"x", b"x", b"x")
         cluster.settle()
-        with pytest.raises(ChangeRefused, match="lacks 3 entries"):
+        with pytest.raises(ChangeRefused, match="3 log entries behind"):
             cluster[0].propose_membership([voter(3)])
 
     def test_a_voter_unaware_of_its_promotion_still_votes(self) -> None:

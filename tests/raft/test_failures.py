@@ -844,7 +844,7 @@ class TestNonMembers:
 def test_two_leaders_in_a_term_are_a_broken_invariant() -> None:
     cluster = Cluster()
     cluster[0].step(Heartbeat(1, 0, 1, 0, 0, 0))
-    with pytest.raises(BrokenInvariant, match="term 1 has two leaders, 1 and 2"):
+    with pytest.raises(BrokenInvariant, match="term 1 has two leaders, nodes 1 and 2"):
         cluster[0].step(Heartbeat(2, 0, 1, 0, 0, 0))
 
 

@@ -102,7 +102,9 @@ class TestLeader:
     @pytest.mark.parametrize("index", [4, 8])
     def test_only_a_state_that_the_log_continues_is_sent(self, index: int) -> None:
         """The snapshot's index must lie between the compaction point and the commit index."""
-        with pytest.raises(BrokenInvariant, match=rf"snapshot at index {index}: the committed log covers \(5, 7\]"):
+        with pytest.raises(
+            BrokenInvariant, match=rf"snapshot at index {index}: the committed log covers only indexes 5 to 7"
+        ):
             behind().send_snapshot(0, 2, index)
 
     def test_no_snapshot_is_sent_to_a_follower_that_needs_none(self) -> None:

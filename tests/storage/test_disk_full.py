@@ -66,7 +66,7 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
     health.update(0)
     assert not health.accepts_writes
     disk_space.free = 1_000
-    with pytest.raises(IoFailed, match="is reopened"):
+    with pytest.raises(IoFailed, match="reopen the database"):
         health.update(0)
     engine.close()
 

@@ -35,7 +35,7 @@ from vaultdb.net import hosts
 
 def _members_are_consistent(nodes: tuple[NodeAddress, ...]) -> tuple[NodeAddress, ...]:
     if not nodes:
-        raise ValueError("at least one [[node]] table is needed")
+        raise ValueError("no nodes are configured; at least one [[node]] table is needed")
     faults = []
     for what in ("id", "name"):
         values = [getattr(node, what) for node in nodes]
@@ -78,7 +78,7 @@ class Config:
             if address.id == node_id:
                 return NodeConfig(self, address, joins=joins)
         known = ", ".join(str(address.id) for address in self.nodes)
-        raise ConfigInvalid("node id", [f"{node_id} is not a member; the configuration has {known}"])
+        raise ConfigInvalid("node id", [f"{node_id} is not a member; the configuration lists only the ids {known}"])
 
     def url_of(self, address: NodeAddress) -> str:
         return f"{self.security.http_scheme}://{address.http_address}"

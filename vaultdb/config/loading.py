@@ -184,7 +184,7 @@ def _text_of(path: Path) -> str:
     if not encoding.startswith("utf-8"):
         name = encoding[:6].upper()
         advice = f"save it as UTF-8, for example with `iconv -f {name} -t UTF-8`"
-        raise ConfigInvalid(str(path), [f"is encoded as {name}; {advice}"])
+        raise ConfigInvalid(str(path), [f"the file is encoded as {name}; {advice}"])
     try:
         return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
@@ -243,7 +243,7 @@ def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> 
     if names[0] == "monitor" and names[1:2] in (["webhook"], ["mail"], ["heartbeat"]):
         return [f"{origin.partition('=')[0]}: alert receivers can be set only in the configuration file"]
     if not _is_unicode(origin + value):
-        return [f"{origin}: is not UTF-8"]
+        return [f"{origin}: the setting is not UTF-8 text"]
     parsed = _value_of(value)
     if _takes_string(names) and not isinstance(parsed, str):  # a directory may be called 2024
         parsed = value
@@ -309,5 +309,8 @@ def _check_across_sections(config: Config) -> list[str]:
         faults.append(f"TMPDIR: must be a path in UTF-8 (value {tempfile.gettempdir()!r})")
     longest = max(len(os.fsencode(config.runtime_dir / node.name / "consensus")) for node in config.nodes)
     if longest > limits.IPC_PATH_BYTES_MAX:
-        faults.append(f"TMPDIR: the socket path would have {longest} bytes; the limit is {limits.IPC_PATH_BYTES_MAX}")
+        faults.append(
+            f"TMPDIR: the socket path would have {longest} bytes; the limit is {limits.IPC_PATH_BYTES_MAX}, so set"
+            " TMPDIR to a shorter path"
+        )
     return faults

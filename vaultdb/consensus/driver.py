@@ -254,7 +254,7 @@ class Driver:
             case [ipc.ROLL_LOG, int(instance_id), int(batch), int(index)]:
                 self._replies.send([ipc.SPACE_REPLY, instance_id, batch, self._roll_log(index)])
             case _:
-                raise BadRequest("the api process sent an unknown or malformed message")
+                raise BadRequest("internal error: the api process sent an unknown or malformed message")
 
     def _roll_log(self, index: int) -> dict[str, int]:
         """Start a new log segment if that is needed before the entries up to `index` can be deleted.
@@ -288,7 +288,7 @@ class Driver:
                 if self._storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
             case _:
-                raise BadRequest("the storage process sent an unknown or malformed message")
+                raise BadRequest("internal error: the storage process sent an unknown or malformed message")
 
     def _applied(self, index: int, clock_ms: int, next_due_ms: int) -> None:
         self._raft.applied(index)

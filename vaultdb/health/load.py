@@ -96,7 +96,7 @@ async def fetch(client: StatusClient) -> LoadReport:
         return parse(await client.get_json("/load", bytes_max=_BYTES_MAX))
     except NoAnswer as error:
         if error.status == 404:
-            raise NoAnswer("runs a release that does not report its load", status=error.status) from error
+            raise NoAnswer("the node's release does not report load statistics", status=error.status) from error
         raise
     except ValueError as error:
         raise NoAnswer("the response is not a valid load report") from error

@@ -82,7 +82,7 @@ class StatusClient:
         document = response.document()
         if response.status != 200:
             detail = str(response.error())[:TEXT_CHARACTERS_MAX]
-            reason = detail if document and document.get("detail") else f"answers with {detail}"
+            reason = detail if document and document.get("detail") else f"the node returned {detail}"
             raise NoAnswer(reason, status=response.status, problem=document)
         if document is None:
             self.close()

@@ -291,7 +291,7 @@ def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
 def compare_exists(key: bytes, exists: bool = True) -> Compare:
     check_key(key)
     if type(exists) is not bool:
-        raise BadRequest(f"exists is {exists!r}; it must be true or false")
+        raise BadRequest(f"`exists` must be true or false, not {exists!r}")
     return Compare(key, EXISTS, EQUAL, exists)
 
 
@@ -395,7 +395,10 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
     _check_range(start, end)
     _check_integer("limit", limit, 1)
     if limit > limits.COMMAND_OPERATIONS_MAX:
-        raise TooLarge(f"the limit is {limit}; at most {limits.COMMAND_OPERATIONS_MAX} keys can be deleted at once")
+        raise TooLarge(
+            f"cannot delete with a limit of {limit}: at most {limits.COMMAND_OPERATIONS_MAX} keys can be deleted at"
+            " once"
+        )
     return DeleteRange(DELETE_RANGE, start, end or limits.KEYS_END, limit)
 
 
@@ -457,7 +460,7 @@ def check_tape_prefix(prefix: bytes) -> None:
     if not prefix:
         raise BadRequest("the prefix is empty; the prefix of a tape must have at least one byte")
     if len(prefix) > limits.TAPE_PREFIX_BYTES_MAX:
-        limit = f"the limit is {limits.TAPE_PREFIX_BYTES_MAX}, which leaves room for the number"
+        limit = f"the limit is {limits.TAPE_PREFIX_BYTES_MAX}, which leaves room for the entry number"
         message = f"the prefix {shown(prefix)} has {len(prefix)} bytes; {limit}"
         raise TooLarge(message).naming(key=prefix.decode(errors="replace"))
 
@@ -466,14 +469,14 @@ def _check_range(start: bytes, end: bytes) -> None:
     for key in filter(None, (start, end)):
         check_key(key)
     if end and start >= end:
-        raise BadRequest("the range is empty: its start is not before its end")
+        raise BadRequest("the range is empty: its start key must sort before its end key")
 
 
 def _check_ranges(ranges: int, keys: int) -> None:
     if ranges > RANGES_MAX:
         raise TooLarge(f"the transaction compares {ranges} ranges; the limit is {RANGES_MAX}")
     if keys > RANGE_KEYS_MAX:
-        raise TooLarge(f"the transaction compares ranges with {keys} keys; the limit is {RANGE_KEYS_MAX}")
+        raise TooLarge(f"the ranges that the transaction compares contain {keys} keys; the limit is {RANGE_KEYS_MAX}")
 
 
 def _decimal_text(name: str, amount: Amount) -> bytes:
@@ -528,7 +531,7 @@ def _check_session(session: bytes) -> None:
 def _check_relation(relation: int) -> None:
     if relation not in RELATIONS.values():
         raise BadRequest(
-            f"the code of the comparison operator is {relation!r}; it must be from {EQUAL} to {GREATER_OR_EQUAL}"
+            f"invalid comparison operator code {relation!r}; it must be from {EQUAL} to {GREATER_OR_EQUAL}"
         )
 
 

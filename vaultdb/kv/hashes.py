@@ -78,5 +78,5 @@ def _to_bytes(text: object) -> bytes:
     Raise TypeError if `text` is not a string, or ValueError if it has a surrogate that stands for no byte.
     """
     if type(text) is not str:
-        raise TypeError("not a string")
+        raise TypeError(f"the fields and values of a hash must be strings, not {type(text).__name__}")
     return text.encode(errors="surrogateescape")

@@ -142,7 +142,9 @@ class StateMachine:
         """
         state = self._state
         if index != state.applied_index + 1:
-            raise BrokenInvariant(f"cannot apply log entry {index}: the last applied entry is {state.applied_index}")
+            raise BrokenInvariant(
+                f"internal error: cannot apply log entry {index}: the last applied entry is {state.applied_index}"
+            )
         self._budget.reset()
         self._origin_budget.reset()
         state.applied_index = index

@@ -21,7 +21,7 @@ def check_may_begin(log: RaftLog, replication: Replication) -> None:
     majorities.
     """
     if not replication.has_term_commit:
-        raise ChangeNotYet("the leader has committed nothing in its term yet; try again")
+        raise ChangeNotYet("cannot change the membership: the leader has committed nothing in its term yet; try again")
     if log.membership_index > log.commit_index:
         raise ChangeNotYet(
             f"the previous membership change, at log index {log.membership_index}, is not committed yet; try again"
@@ -70,4 +70,6 @@ def _check_caught_up(node: NodeId, log: RaftLog, replication: Replication, lag_m
     lag = log.last_index - progress.match_index
     knows_itself = progress.match_index >= log.membership_index
     if progress.state is not ProgressState.REPLICATE or lag > lag_max or not knows_itself:
-        raise ChangeNotYet(f"node {node} has not caught up: it lacks {lag} entries")
+        raise ChangeNotYet(
+            f"node {node} has not caught up with the leader ({lag} log entries behind); try promoting it again later"
+        )

@@ -38,13 +38,13 @@ class RaftLog:
         commit = restored.hard_state.commit
         if not 0 <= restored.base_index <= restored.last_index or commit > restored.last_index:
             raise CorruptData(
-                f"the log ends at index {restored.last_index}, which is inconsistent with its base index"
+                f"the stored log is inconsistent: it ends at index {restored.last_index}, but has base index"
                 f" {restored.base_index} and commit index {commit}"
             )
         if restored.last_term > restored.hard_state.term:
             raise CorruptData(
-                f"the last log entry has term {restored.last_term}, which is later than the stored current term"
-                f" {restored.hard_state.term}"
+                f"the stored log is inconsistent: the last log entry has term {restored.last_term}, which is later"
+                f" than the stored current term {restored.hard_state.term}"
             )
         self._reader = reader
         self._memory_bytes = memory_bytes
@@ -93,8 +93,8 @@ class RaftLog:
         if self.base_index < index < self._start:
             return self._reader.term(index)
         raise BrokenInvariant(
-            f"cannot look up the term of entry {index}: the log covers only indexes {self.base_index} to"
-            f" {self.last_index}"
+            f"internal error: cannot look up the term of entry {index}: the log covers only indexes {self.base_index}"
+            f" to {self.last_index}"
         )
 
     def slice(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:
@@ -107,7 +107,7 @@ class RaftLog:
             return [], 0
         if first <= self.base_index:
             raise BrokenInvariant(
-                f"cannot read entry {first}: the log has been compacted up to index {self.base_index}"
+                f"internal error: cannot read entry {first}: the log has been compacted up to index {self.base_index}"
             )
         if first < self._start:
             return self._read(first, min(last, self._start - 1), bytes_max)
@@ -147,7 +147,7 @@ class RaftLog:
             return
         if entries[0].index != self.last_index + 1:
             raise BrokenInvariant(
-                f"cannot append entry {entries[0].index} to a log that ends at index {self.last_index}"
+                f"internal error: cannot append entry {entries[0].index} to a log that ends at index {self.last_index}"
             )
         sums = accumulate([len(entry.payload) for entry in entries], initial=self._sum_to(self.last_index))
         next(sums)
@@ -177,15 +177,17 @@ class RaftLog:
     def commit_to(self, index: int) -> None:
         """Raise the commit index; lower values change nothing."""
         if index > self.last_index:
-            raise BrokenInvariant(f"cannot commit entry {index}: the log ends at index {self.last_index}")
+            raise BrokenInvariant(
+                f"internal error: cannot commit entry {index}: the log ends at index {self.last_index}"
+            )
         self.commit_index = max(self.commit_index, index)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Discard the whole log and restart it after `snapshot`, which must be above the commit index."""
         if snapshot.index <= self.commit_index:
             raise BrokenInvariant(
-                f"cannot install a snapshot at index {snapshot.index}: entries up to {self.commit_index} are already"
-                " committed"
+                f"internal error: cannot install a snapshot at index {snapshot.index}: entries up to"
+                f" {self.commit_index} are already committed"
             )
         self.stable_index = min(self.stable_index, self.commit_index)
         self._writes = deque((number, 0) for number, _ in self._writes)
@@ -250,7 +252,9 @@ class RaftLog:
 
     def applied_to(self, index: int) -> None:
         if index > self.last_index:
-            raise BrokenInvariant(f"entry {index} was applied, but the log ends at index {self.last_index}")
+            raise BrokenInvariant(
+                f"internal error: entry {index} was applied, but the log ends at index {self.last_index}"
+            )
         self.applied_index = max(self.applied_index, index)
         self._evict()
 
@@ -260,8 +264,8 @@ class RaftLog:
             return
         if index > min(self.applied_index, self.stable_index):
             raise BrokenInvariant(
-                f"cannot compact the log up to index {index}: it is applied up to {self.applied_index} and synced up"
-                f" to {self.stable_index}"
+                f"internal error: cannot compact the log up to index {index}: it is applied up to {self.applied_index}"
+                f" and synced up to {self.stable_index}"
             )
         self.base_term = self.term(index)
         self.base_index = index
@@ -295,7 +299,8 @@ class RaftLog:
         """Remove the entries after `last`, which conflict with the leader's."""
         if last < self.commit_index:
             raise BrokenInvariant(
-                f"cannot truncate the log to index {last}, which is below the commit index {self.commit_index}"
+                f"internal error: cannot truncate the log to index {last}, which is below the commit index"
+                f" {self.commit_index}"
             )
         term = self.term(last)
         if last + 1 >= self._start:
@@ -322,5 +327,7 @@ class RaftLog:
         entries = self._reader.entries(first, last, bytes_max)
         if not entries or entries[0].index != first or entries[-1].index != first + len(entries) - 1:
             served = (entries[0].index, entries[-1].index) if entries else "nothing"
-            raise BrokenInvariant(f"reading log entries {first} to {last} returned the wrong entries: {served}")
+            raise BrokenInvariant(
+                f"internal error: reading log entries {first} to {last} returned the wrong entries: {served}"
+            )
         return entries, sum(len(entry.payload) for entry in entries)

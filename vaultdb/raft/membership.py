@@ -96,7 +96,9 @@ def simple(current: Membership, changes: Sequence[Change]) -> Membership:
     changed = _changed(current, changes)
     changed = changed._replace(learners=_ordered({*changed.learners, *changed.learners_next}), learners_next=())
     if len({*current.voters} ^ {*changed.voters}) > 1:
-        raise ChangeRefused("changing more than one voter at once requires joint consensus")
+        raise ChangeRefused(
+            "cannot change more than one voter at once without joint consensus; change them one at a time"
+        )
     return checked(changed)
 
 
@@ -105,7 +107,9 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
     `changes`.
     """
     if current.is_joint:
-        raise ChangeRefused("a change of voters (joint consensus) is already in progress")
+        raise ChangeRefused(
+            "a change of voters (joint consensus) is already in progress; try again when it has finished"
+        )
     if not current.voters:
         raise ChangeRefused("the membership cannot be changed, because the cluster has no voters")
     changed = _changed(current, changes)
@@ -136,7 +140,8 @@ def checked(membership: Membership) -> Membership:
         raise ChangeRefused(f"nodes {_ordered({*learners} & {*voters, *outgoing})} cannot be both voters and learners")
     if not {*learners_next} <= {*outgoing} - {*voters}:
         raise ChangeRefused(
-            f"nodes {learners_next} cannot be demoted: they must be voters before the change, and not after it"
+            f"invalid membership: nodes {learners_next} are marked for demotion, but not all of them are outgoing"
+            " voters"
         )
     if auto_leave and not outgoing:
         raise ChangeRefused("cannot leave joint consensus: no change of voters is in progress")
@@ -188,5 +193,5 @@ def decode(payload: bytes) -> Membership:
 
 def _nodes(value: Any) -> tuple[NodeId, ...]:
     if type(value) is not list or not all(type(node) is int for node in value):
-        raise ValueError(f"{value!r} is not a list of node ids")
+        raise ValueError(f"expected a list of node ids, but got {value!r}")
     return _ordered(value)

@@ -291,7 +291,7 @@ class RaftNode:
 
     def _refuse_while_transferring(self) -> None:
         if self._protocol.transfer is not None:
-            raise Busy("leadership is being handed over")
+            raise Busy("leadership is being handed over to another node; try again")
 
     # Output.
 

@@ -483,7 +483,7 @@ class Protocol:
         follower).
         """
         if self.leader not in (NOBODY, leader):
-            raise BrokenInvariant(f"term {self.term} has two leaders, {self.leader} and {leader}")
+            raise BrokenInvariant(f"internal error: term {self.term} has two leaders, nodes {self.leader} and {leader}")
         if self.leader == NOBODY:
             self._become_follower(self.term, leader)
         self.timer.heard_leader()

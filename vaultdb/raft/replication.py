@@ -309,7 +309,8 @@ class Replication:
         committed = max(log.commit_index, log.applied_index)
         if not log.base_index <= index <= committed:
             raise BrokenInvariant(
-                f"cannot offer a snapshot at index {index}: the committed log covers ({log.base_index}, {committed}]"
+                f"internal error: cannot offer a snapshot at index {index}: the committed log covers only indexes"
+                f" {log.base_index} to {committed}"
             )
         progress.pending_snapshot = index
         progress.probe_sent = True
@@ -429,8 +430,9 @@ def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | 
         skipped = commit - previous
         if len(entries) >= skipped and entries[skipped - 1].term != log.term(commit):
             raise BrokenInvariant(
-                f"leader {append.src} of term {append.term} sent an entry of term {entries[skipped - 1].term} for"
-                f" index {commit}, where an entry of term {log.term(commit)} is already committed"
+                f"internal error: leader {append.src} of term {append.term} sent an entry of term"
+                f" {entries[skipped - 1].term} for index {commit}, where an entry of term {log.term(commit)} is"
+                " already committed"
             )
         entries = entries[skipped:]
         previous = commit

@@ -117,7 +117,7 @@ def load(directory: Path) -> Manifest:
     except FileNotFoundError as error:
         raise CorruptData(f"{directory} has no {MANIFEST_NAME}, so it is not a complete backup or snapshot") from error
     if len(text) > _MANIFEST_BYTES_MAX:
-        raise CorruptData(f"{path} is larger than {_MANIFEST_BYTES_MAX} bytes")
+        raise CorruptData(f"{path} is not a valid manifest: it is larger than the limit of {_MANIFEST_BYTES_MAX} bytes")
     try:
         return parse(json.loads(text))
     except (ValueError, RecursionError, CorruptData) as error:
@@ -145,9 +145,9 @@ def parse(document: object) -> Manifest:
             raise CorruptData(f"the manifest's field {field} is out of range or not of type {_TYPES[field].__name__}")
     files = tuple(_parse_file(entry) for entry in fields.pop("files"))
     if len(files) > FILES_MAX:
-        raise CorruptData(f"the manifest names {len(files)} files; the limit is {FILES_MAX}")
+        raise CorruptData(f"the manifest lists {len(files)} files; the limit is {FILES_MAX}")
     if len({file.name for file in files}) < len(files):
-        raise CorruptData("the manifest names a file twice")
+        raise CorruptData("the manifest lists the same file twice")
     return Manifest(files=files, **fields)
 
 

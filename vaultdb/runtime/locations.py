@@ -17,7 +17,10 @@ def expand(location: str) -> str:
     def value_of(variable: re.Match[str]) -> str:
         name = variable[1] or variable[2] or ""
         if not (value := os.environ.get(name)):
-            raise ConfigInvalid("the archive", [f"its location uses the environment variable {name}, which is not set"])
+            raise ConfigInvalid(
+                "the archive",
+                [f"the environment variable {name} is not set; set it, or remove it from the archive location"],
+            )
         return value
 
     expanded = os.path.expanduser(_VARIABLE.sub(value_of, location))

@@ -187,7 +187,7 @@ def bind_router(
     except zmq.ZMQError as error:
         socket.close()
         kind = IoFailed if error.errno in (errno.EADDRNOTAVAIL, errno.ENODEV) else AddressTaken
-        raise kind(f"{endpoint} cannot be bound: {error.strerror}") from error
+        raise kind(f"cannot listen on {endpoint}: {error.strerror}") from error
     return socket
 
 

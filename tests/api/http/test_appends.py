@@ -47,4 +47,4 @@ def test_errors_identify_the_bad_input(target: str, document: Any, cause: str) -
 
 def test_a_prefix_that_leaves_no_room_is_too_large() -> None:
     reply = post(FlaskFrontend(), "/append?prefix=" + "p" * (limits.TAPE_PREFIX_BYTES_MAX + 1))
-    assert "room for the number" in problem(reply, 413, "too_large")
+    assert "room for the entry number" in problem(reply, 413, "too_large")

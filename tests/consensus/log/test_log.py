@@ -89,7 +89,7 @@ def test_reads_are_bounded_by_bytes_and_return_at_least_one(harness: Harness) ->
 
 def test_reading_outside_the_log_is_reported_as_a_bug(harness: Harness) -> None:
     harness.append(entry(1))
-    with pytest.raises(BrokenInvariant, match=r"index 2 is outside the range of the log, \(0, 1\]"):
+    with pytest.raises(BrokenInvariant, match=r"index 2 is outside the log, which holds entries 1 to 1"):
         harness.log.entries(2, 2, 100)
 
 

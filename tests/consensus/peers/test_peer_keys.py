@@ -224,14 +224,14 @@ def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
     peers, secret = tmp_path / "peers", tmp_path / "node0.peer-key"
     right = peers.read_text()
     peers.write_text(right.replace("node0 ", "node9 "))
-    with pytest.raises(ConfigInvalid, match=r"peers: does not list .*node0\.peer-key; add this line: node0 "):
+    with pytest.raises(ConfigInvalid, match=r"peers: the file does not list .*node0\.peer-key; add this line: node0 "):
         PeerKeys(nodes.config.node(0))
     peers.write_text("node0 too-short\nnode1\n")
     with pytest.raises(ConfigInvalid, match=r"line 1 must contain a node name and a public key; line 2 must"):
         PeerKeys(nodes.config.node(0))
     peers.write_text(right)
     secret.write_text("secret")
-    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: must hold a key: 32 bytes in base64") as result:
+    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: the file must hold a key of 32 bytes") as result:
         PeerKeys(nodes.config.node(0))
     assert "secret" not in str(result.value)
     secret.unlink()

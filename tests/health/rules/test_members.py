@@ -158,7 +158,7 @@ def test_an_intentional_restart_is_not_flapping() -> None:
     [
         ("waiting", 0, f"exited and will be restarted: it hung; {FAILING}"),
         ("hangs", 9_000, f"hangs and has been killed, but cannot exit until its device responds: it hung; {FAILING}"),
-        ("running", 59, "was restarted 59s ago: it hung; requests to this node may have failed until then"),
+        ("running", 59, "was restarted 59s ago: it hung; requests to this node may have failed during the restart"),
         ("running", 9_000, None),
         ("stopped", 0, None),
     ],

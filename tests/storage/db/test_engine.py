@@ -179,7 +179,7 @@ def test_a_foreign_database_is_refused(tmp_path: Path, raw_mode: bool) -> None:
     foreign = rocksdict.Rdict(str(tmp_path / "db"), rocksdict.Options(raw_mode=raw_mode))
     foreign[b"key"] = b"value"
     foreign.close()
-    with pytest.raises(CorruptData, match="VaultDB did not create it"):
+    with pytest.raises(CorruptData, match="not a VaultDB database"):
         open_engine(tmp_path / "db")
 
 

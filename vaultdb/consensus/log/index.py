@@ -92,7 +92,8 @@ class LogIndex:
     def _position(self, index: int) -> int:
         if not self.base_index < index <= self.last_index:
             raise BrokenInvariant(
-                f"log index {index} is outside the range of the log, ({self.base_index}, {self.last_index}]"
+                f"internal error: log index {index} is outside the log, which holds entries {self.base_index + 1} to"
+                f" {self.last_index}"
             )
         return index - self.base_index - 1
 

@@ -42,8 +42,8 @@ class MembershipHistory:
         """
         if first_index <= self._history[0][0]:
             raise BrokenInvariant(
-                f"cannot replace the log from index {first_index}: the membership at index {self._history[0][0]} is"
-                " already committed"
+                f"internal error: cannot replace the log from index {first_index}: the membership at index"
+                f" {self._history[0][0]} is already committed"
             )
         while self._history[-1][0] >= first_index:
             self._history.pop()

@@ -285,8 +285,8 @@ class WriteAheadLog:
         if not self.base_index < first_index <= self.last_index + 1:
             fault = _ReachesBelowBase if first_index <= self.base_index else CorruptData
             raise fault(
-                f"log segment {segment.header.number} continues at index {first_index}, which does not fit the range"
-                f" of the log, ({self.base_index}, {self.last_index}]"
+                f"log segment {segment.header.number} is out of sequence: it continues at index {first_index}, but an"
+                f" index from {self.base_index + 1} to {self.last_index + 1} was expected"
             )
         segment.overwrites_base |= first_index <= segment.header.base_index
         self._memberships.replace(first_index, memberships)
@@ -346,14 +346,14 @@ class WriteAheadLog:
         log_ids = {header.log_id for header, _ in headers.values() if header.version != fmt.VERSION_1}
         if len(log_ids) > 1:
             raise CorruptData(
-                f"the log in {self._directory} is mixed: its segments come from {len(log_ids)} different logs of this"
-                " node"
+                f"the log in {self._directory} cannot be used: its segments come from {len(log_ids)} different logs of"
+                " this node"
             )
         self.log_id = log_ids.pop() if log_ids else new_log_id()
         self._read_segments(headers)
         if self.hard_state.commit > self.last_index:
             raise CorruptData(
-                f"the log in {self._directory} ends at index {self.last_index}, but entries up to"
+                f"the log in {self._directory} is incomplete: it ends at index {self.last_index}, but entries up to"
                 f" {self.hard_state.commit} were committed"
             )
         obsolete = [number for number in numbers if number < min(headers)]
@@ -381,7 +381,7 @@ class WriteAheadLog:
         """Recover the segments in order, holding one whole file in memory at a time."""
         numbers = sorted(headers)
         if numbers != list(range(numbers[0], numbers[0] + len(numbers))):
-            raise CorruptData(f"log segments are missing in {self._directory}: found {numbers}")
+            raise CorruptData(f"log segments are missing in {self._directory}: found only segments {numbers}")
         buffer = bytearray(max(segment_path(self._directory, number).stat().st_size for number in numbers))
         while True:
             try:
@@ -427,8 +427,8 @@ class WriteAheadLog:
             self._begin_with(header)
         elif header.base_index > self.last_index:
             raise CorruptData(
-                f"log segment {header.number} starts after index {header.base_index}, but the preceding segments end"
-                f" at index {self.last_index}"
+                f"the log is inconsistent: log segment {header.number} starts after index {header.base_index}, but the"
+                f" preceding segments end at index {self.last_index}"
             )
         else:
             if self._segments[-1].header.version < header.version:

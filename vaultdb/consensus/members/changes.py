@@ -70,7 +70,7 @@ def plan(
             changes.append(_change_of(fields, membership, roster))
     nodes = [change.node for change in changes]
     if len(set(nodes)) < len(nodes):
-        raise BadRequest(f"the changes name a member twice: ids {nodes}")
+        raise BadRequest(f"the request changes the same member twice (ids {nodes}); specify each member only once")
     return PlannedChange(changes, roster)
 
 
@@ -93,7 +93,7 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
     if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
         taken = f"{', '.join(_ADDRESS_FIELDS)}, and optionally id and public_key"
-        raise BadRequest(f'"{_ADD}" takes the fields {taken}, but got {list(fields)}')
+        raise BadRequest(f'the "{_ADD}" change requires the fields {taken}, but got {list(fields)}')
     key = fields.get("public_key")
     if key is not None and not is_key(key):
         raise BadRequest("the new member's public_key must be 32 bytes in base64")
@@ -102,7 +102,7 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     except ValidationError as error:
         fault = error.errors()[0]
         where = ".".join(map(str, fault["loc"]))
-        raise BadRequest(f"the new member's {where}: {fault['msg']} (value {fault['input']!r})") from error
+        raise BadRequest(f"the new member's {where} is invalid: {fault['msg']} (value {fault['input']!r})") from error
     if len(member.addresses) < len({"http", "peer", "native"}):
         raise BadRequest(f"the HTTP, peer and Redis ports of {member.name!r} must all be different")
     if member.host in _WILDCARDS:
@@ -110,8 +110,8 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     others = [known.host for known in roster.members.values()]
     if hosts.is_loopback(member.host) and others and not any(map(hosts.is_loopback, others)):
         raise BadRequest(
-            f"the new member's host {member.host!r} is a loopback address, which the other members cannot reach; give"
-            " a reachable address, for example with `vaultdb node --join ... --host HOST`"
+            f"the new member's host {member.host!r} is a loopback address, which the other members cannot reach;"
+            " specify a reachable address, for example with `vaultdb node --join ... --host HOST`"
         )
     if node in membership.nodes or node in roster.members:
         raise ChangeRefused(f"node {node} is already a member")
@@ -131,7 +131,8 @@ def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
     if kind is None or type(node) is not int or set(fields) != {"change", "id"}:
         raise BadRequest(
-            f"invalid membership change {dict(fields)!r}: expected {_ADD}, or one of {', '.join(_KINDS)} with an id"
+            f'invalid membership change {dict(fields)!r}: "change" must be "{_ADD}" or one of {", ".join(_KINDS)}; the'
+            ' latter take only an integer "id"'
         )
     if node not in membership.nodes:
         raise NotFound(f"node {node} is not a member; the members are {list(membership.nodes)}")

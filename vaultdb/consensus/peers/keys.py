@@ -52,7 +52,8 @@ class PeerKeys:
         if self._public not in self._file_keys.get(node.name, ()):
             line = f"{node.name} {encode_key(self._public)}"
             raise ConfigInvalid(
-                str(self._path), [f"does not list the public key that belongs to {secret_path}; add this line: {line}"]
+                str(self._path),
+                [f"the file does not list the public key that belongs to {secret_path}; add this line: {line}"],
             )
         self._rebuild_index()
 
@@ -174,7 +175,9 @@ def read_keys(path: Path) -> dict[str, tuple[bytes, ...]]:
         except ValueError:
             faults.append(f"line {number} must contain a node name and a public key")
     if faults or not found:
-        raise ConfigInvalid(str(path), faults or ["has no keys"])
+        raise ConfigInvalid(
+            str(path), faults or ["the file has no keys; add a line with the name and public key of each node"]
+        )
     return found
 
 
@@ -196,14 +199,14 @@ def _read_text(path: Path) -> str:
     except OSError as error:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
-        raise ConfigInvalid(str(path), ["is not a UTF-8 text file"]) from error
+        raise ConfigInvalid(str(path), ["the key file is not a UTF-8 text file"]) from error
 
 
 def _parse_key(text: str, source: str) -> bytes:
     try:
         return _decode_key(text)
     except ValueError as error:
-        raise ConfigInvalid(source, [f"must hold a key: {KEY_BYTES} bytes in base64"]) from error
+        raise ConfigInvalid(source, [f"the file must hold a key of {KEY_BYTES} bytes, encoded in base64"]) from error
 
 
 def _decode_key(text: str) -> bytes:
@@ -213,5 +216,5 @@ def _decode_key(text: str) -> bytes:
     except binascii.Error as error:
         raise ValueError(str(error)) from error
     if len(key) != KEY_BYTES:
-        raise ValueError("the key has the wrong length")
+        raise ValueError(f"the key is {len(key)} bytes long, but must be {KEY_BYTES} bytes")
     return key

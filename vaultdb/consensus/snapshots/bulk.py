@@ -100,7 +100,10 @@ class BulkConnection:
                 yield piece
             now_ns = monotonic_ns()
             if now_ns - received_ns > SILENCE_NS:
-                raise BulkFailed(f"node {self._source.peer} has sent nothing for {SILENCE_NS // NS_PER_S} s")
+                raise BulkFailed(
+                    f"the snapshot transfer timed out: node {self._source.peer} has sent nothing for"
+                    f" {SILENCE_NS // NS_PER_S} s"
+                )
             if is_new or now_ns - requested_ns > _RETRY_AFTER_NS:
                 requested, requested_ns = position, now_ns
 
@@ -136,5 +139,5 @@ class BulkConnection:
         if answer.snapshot != self._source.snapshot:
             return None
         if isinstance(answer, SnapshotGone):
-            raise BulkFailed(f"node {self._source.peer} no longer has the snapshot")
+            raise BulkFailed(f"the snapshot transfer failed: node {self._source.peer} no longer has the snapshot")
         return answer

@@ -53,7 +53,8 @@ class SnapshotInstaller:
         reach("snapshot.log.begun")
         if not self._request_install():
             raise BrokenInvariant(
-                f"the log begins after index {self._log.base_index}, but no snapshot was received for that index"
+                f"internal error: the log begins after index {self._log.base_index}, but no snapshot was received for"
+                " that index"
             )
 
     def retry(self, now_ns: int) -> None:
@@ -78,8 +79,8 @@ class SnapshotInstaller:
             return True
         if applied_index > last or not self._request_install():
             raise CorruptData(
-                f"storage has applied index {applied_index}, but the log holds ({base}, {last}]: either the database"
-                " or the log was lost or replaced"
+                f"storage has applied index {applied_index}, but the log holds entries {base + 1} to {last}: either"
+                " the database or the log was lost or replaced"
             )
         return False
 

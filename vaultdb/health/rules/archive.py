@@ -96,7 +96,9 @@ def archive(cluster: ClusterObservation) -> Iterator[Finding]:
     if report.gap_ms and now_ms - report.gap_ms < _GAP_SHOWN_MS:
         what = f"The archive has a gap that ended {approximate_duration(max(0, now_ms - report.gap_ms) / 1000)} ago"
         why = "the archiver was down for longer than the log was kept, or part of the archive is missing or damaged"
-        yield finding(code=ARCHIVE_GAP, what=what, why=why, effect="the times in the gap cannot be restored")
+        yield finding(
+            code=ARCHIVE_GAP, what=what, why=why, effect="the cluster cannot be restored to a time within the gap"
+        )
 
 
 def _is_silent(info: ArchiveInfo) -> bool:

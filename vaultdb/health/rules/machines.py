@@ -197,7 +197,7 @@ def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
             code=TOKEN_ENDS,
             severity=Severity.WARNING,
             what=f"The token {name} {left}",
-            effect="programs that use it are refused from then on",
+            effect="programs that use it are refused once it has expired",
             has_duration=False,
             part=name,
             witnesses=(cluster.name_of(min(cluster.statuses)),),

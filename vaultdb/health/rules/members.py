@@ -273,7 +273,11 @@ def _describe_exit(process: ProcessStatus) -> tuple[Severity, str, str] | None:
     uptime_s = process.uptime_s or 0
     if not process.exit_reason or process.state == "stopped" or uptime_s >= RECENTLY_S:
         return None
-    return Severity.INFO, f"was restarted {duration(uptime_s)} ago", "requests to this node may have failed until then"
+    return (
+        Severity.INFO,
+        f"was restarted {duration(uptime_s)} ago",
+        "requests to this node may have failed during the restart",
+    )
 
 
 def wrong_addresses(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:  # noqa: ARG001

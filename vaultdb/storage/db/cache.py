@@ -79,7 +79,9 @@ class ValueCache:
         misses: list[int] = []
         cached = self._reader.lookup(keys, 0, 0, misses)
         if cached is None:
-            raise BrokenInvariant("the value cache is not initialized, or another process is writing to it")
+            raise BrokenInvariant(
+                "internal error: the value cache is not initialized, or another process is writing to it"
+            )
         self.misses += len(misses)
         self.hits += len(keys) - len(misses)
         return cached[0], misses

@@ -196,7 +196,7 @@ class Engine:
         revision, the history is cleared.
         """
         if position.revision > REVISION_MAX:
-            raise BrokenInvariant(f"revision {position.revision} exceeds the maximum of {REVISION_MAX}")
+            raise BrokenInvariant(f"internal error: revision {position.revision} exceeds the maximum of {REVISION_MAX}")
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         revision, header = -1, b""
@@ -499,7 +499,7 @@ class Engine:
                 everything.seek_to_first()
                 everything.status()
                 if everything.valid():
-                    raise CorruptData(f"the database {path} has no format version, so VaultDB did not create it")
+                    raise CorruptData(f"the database {path} has no format version; it is not a VaultDB database")
                 self._put_format()
                 self.key_count.is_complete = True
                 return
@@ -599,7 +599,9 @@ def _ensure_raw_mode(path: Path) -> None:
         except ValueError:
             mode = None
         if isinstance(mode, dict) and mode.get("raw_mode") is False:
-            raise CorruptData(f"the database {path} is not in rocksdict's raw mode, so VaultDB did not create it")
+            raise CorruptData(
+                f"the database {path} is not a VaultDB database: it was not created in rocksdict's raw mode"
+            )
         if mode != _MODE:
             write_durably(mode_file, json.dumps(_MODE))
     except OSError as error:

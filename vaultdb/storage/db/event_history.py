@@ -196,7 +196,9 @@ class EventHistory:
             low = history_key(cached[-1][0] + 1 if cached else self.extent.oldest)  # skips trimmed rows
             found, _ = self._rows.take(low, HISTORY_END, _OLDEST_ROWS_MAX, _OLDEST_BYTES_MAX)
             if not found:
-                raise CorruptData(f"the stored history has fewer than the expected {self.extent.rows} records")
+                raise CorruptData(
+                    f"the stored history is damaged: it has fewer than the expected {self.extent.rows} records"
+                )
             cached.extend((int.from_bytes(key[len(HISTORY) :], "big"), len(key) + len(packed)) for key, packed in found)
         return cached[position]
 

@@ -124,7 +124,7 @@ class FullCompaction:
 
     def _check_disk(self) -> None:
         if not self._disk_space.has_free_space():
-            raise InsufficientStorage("the disk is full; free some space first")
+            raise InsufficientStorage("cannot compact the database because the disk is full; free some space first")
         if self._engine.has_failed_in_background:
             raise Unavailable("RocksDB could not write its files; check the disk and the node's log")
 

@@ -51,14 +51,20 @@ def check_contains(engine: Engine, base_revision: int, expected: Iterable[Any]) 
     for prefix, since in starts.items():
         restored = _since(engine.retention.complete, prefix)
         if restored is None or restored > max(since, base_revision):
-            raise CorruptData(f"the restored history of a retention rule does not go back to revision {since}")
+            raise CorruptData(
+                "the restored history is incomplete: the changes kept by a retention rule should go back to revision"
+                f" {since}, but do not"
+            )
     for row, checksum in items:
         (packed,) = engine.rows((row,))
         if packed is not None and packed != UNKNOWN and _checksum(packed) == checksum:
             continue
         key, revision = parse_retained_key(row)
         if packed is not None or revision > base_revision or not _was_pruned(engine, key, revision, starts):
-            raise CorruptData(f"the restored history lacks a change that the cluster retains at revision {revision}")
+            raise CorruptData(
+                f"the restored history is incomplete: the retained change at revision {revision} is missing or differs"
+                " from the cluster's copy"
+            )
 
 
 def _was_pruned(engine: Engine, key: bytes, revision: int, starts: dict[bytes, Any]) -> bool:

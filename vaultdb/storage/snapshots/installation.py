@@ -56,7 +56,9 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
         for file in manifest.files:
             size_bytes = (directory / file.name).stat().st_size
             if size_bytes != file.bytes:
-                raise CorruptData(f"{directory / file.name} has {size_bytes} bytes; it should have {file.bytes}")
+                raise CorruptData(
+                    f"the snapshot file {directory / file.name} has {size_bytes} bytes; it should have {file.bytes}"
+                )
     except (CorruptData, OSError) as error:
         if not directory.exists():  # it was removed meanwhile, which happens atomically
             return False
@@ -99,7 +101,10 @@ def confirm(database: Path, position: AppliedPosition) -> None:
         manifest = load(database)
         expected = AppliedPosition(manifest.index, manifest.revision, manifest.clock_ms)
         if position != expected:
-            raise CorruptData(f"the installed database {database} is at {position}, but its manifest says {expected}")
+            raise CorruptData(
+                f"the installed database {database} does not match its snapshot: it is at {position}, but its manifest"
+                f" says {expected}"
+            )
         (database / MANIFEST_NAME).unlink()
         sync_directory(database)
     except OSError as error:
