@@ -71,7 +71,7 @@ def test_invalid_arguments_are_refused(client: Client[str], wrong: Any) -> None:
 
 
 def test_the_result_of_a_delete_is_not_taken_for_a_revision(client: Client[str]) -> None:
-    with client.mirror() as mirror, pytest.raises(BadRequest, match="not a revision"):
+    with client.mirror() as mirror, pytest.raises(BadRequest, match="expected a revision"):
         mirror.wait(client.delete("a"))
 
 

@@ -37,7 +37,7 @@ class Codec(NamedTuple, Generic[V]):
 
 def _encode_bytes(value: bytes) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
-        codec = "codec=TEXT" if isinstance(value, str) else "codec=JSON, or put str(value) with codec=TEXT"
+        codec = "codec=TEXT" if isinstance(value, str) else "codec=JSON, or pass str(value) and use codec=TEXT"
         raise BadRequest(
             f"without a codec, a value must be bytes, not {type(value).__name__}; create the client with {codec}"
         )
@@ -46,7 +46,9 @@ def _encode_bytes(value: bytes) -> bytes:
 
 def _encode_text(value: str) -> bytes:
     if not isinstance(value, str):
-        raise BadRequest(f"the codec TEXT takes str, not {type(value).__name__}: put str(value), or use codec=JSON")
+        raise BadRequest(
+            f"the TEXT codec requires a str, not {type(value).__name__}; convert it with str(value), or use codec=JSON"
+        )
     return value.encode()
 
 
@@ -59,7 +61,10 @@ def _decimal_text(value: Decimal) -> str:
 
 def _encode_decimal(value: Decimal) -> bytes:
     if not isinstance(value, Decimal | int) or isinstance(value, bool):
-        raise BadRequest(f"the codec DECIMAL takes Decimal or int, not {type(value).__name__}: put Decimal(str(value))")
+        raise BadRequest(
+            f"the DECIMAL codec requires a Decimal or an int, not {type(value).__name__}; convert it with"
+            " Decimal(str(value))"
+        )
     encoded = _decimal_text(Decimal(value)).encode()
     _decode_decimal(encoded)
     return encoded
@@ -87,7 +92,7 @@ def _json_text(value: Any, default: Callable[[Any], Any]) -> str:
 
 def _refuse_in_json(value: object) -> NoReturn:
     hint = ": use codec=DECIMAL_JSON" if isinstance(value, Decimal) else ""
-    raise TypeError(f"JSON has no type for {type(value).__name__}{hint}")
+    raise TypeError(f"a value of type {type(value).__name__} cannot be encoded as JSON{hint}")
 
 
 def _encode_json(value: Any) -> bytes:
@@ -108,7 +113,7 @@ def _encode_decimal_json(value: Any) -> bytes:
 
     parts = _json_text(value, placeholder).split(f'"{_PLACEHOLDER}"')
     if len(parts) != len(numbers) + 1:
-        raise ValueError("a string cannot be encoded as UTF-8")
+        raise ValueError("the value contains a string that cannot be encoded as UTF-8")
     return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True)).encode()
 
 
@@ -119,7 +124,9 @@ def _decode_decimal_json(value: bytes) -> Any:
 def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
     """Raise ValueError if two keys are equal in JSON, such as 1 and "1", because one value would be lost."""
     if len(dict(pairs)) < len(pairs):
-        raise ValueError("two keys of a dictionary would become the same JSON string")
+        raise ValueError(
+            'two keys of a dictionary would become the same JSON string, as 1 and "1" do; use only str keys'
+        )
 
 
 def _encode_msgpack(value: Any) -> bytes:
@@ -140,7 +147,7 @@ def msgpack() -> Any:
         import msgpack
     except ModuleNotFoundError as error:
         advice = f"run `{sys.executable} -m pip install msgpack`"
-        raise BadRequest(f"the codec MSGPACK needs the package msgpack: {advice}") from error
+        raise BadRequest(f"the MSGPACK codec requires the msgpack package; {advice}") from error
     return msgpack
 
 

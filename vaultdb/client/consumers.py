@@ -132,14 +132,14 @@ class BaseConsumer(Generic[V]):
         self._has_committed_batch = False
 
     def _seek(self, number: int) -> Steps[None]:
-        number = integer_of("seek takes the number of an entry, which is at least 1", number, least=1)
+        number = integer_of("the entry number passed to seek must be an integer of at least 1", number, least=1)
         if number > self.position + 1:
             last, _ = yield from self._calls.last_number(self.prefix)
             if number > last + 1:
                 raise Conflict(f"cannot seek to entry {number}, because the last entry of {self.prefix!r} is {last}")
         self._check(is_in_doubt=self._is_undecided)
         if self._is_polling or self._is_committing:
-            raise BadRequest(f"cannot seek while another thread or task is reading from or committing {self}")
+            raise BadRequest(f"cannot seek while another thread or task is using {self} to read or commit")
         previous = self._reader
         previous.close()
         self._move_to(number - 1)
@@ -230,7 +230,9 @@ class BaseConsumer(Generic[V]):
         if position > self.position:
             raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
         if position < self._done:
-            raise BadRequest(f"cannot commit entry {position}, because {self} is at {self._done}; use seek to go back")
+            raise BadRequest(
+                f"cannot commit entry {position}, because {self} is already at entry {self._done}; use seek to go back"
+            )
         if self._has_committed_batch and not self._has_warned_of_batch:
             self._has_warned_of_batch = True
             retry_log.warn(
@@ -285,18 +287,29 @@ class BaseConsumer(Generic[V]):
             return Outcome(True, outcome.results[:-1], outcome.revision)
         lock, stored = outcome.results
         if lock.revision != self._lock.token:
-            raise Lost(f"{self} is no longer active in this process; nothing was committed")
+            raise Lost(
+                f"{self} is no longer active in this process, because it has lost its lock; nothing was committed"
+            )
         if stored.revision != self._stored_revision:
             raise Lost(f"another client has changed the position of {self}; nothing was committed")
         return Outcome(False, [], outcome.revision)
 
     def _check(self, *, is_in_doubt: bool) -> None:
         if is_in_doubt:
-            raise Lost(f"the outcome of the last commit of {self} is not known; consume again from the stored position")
+            raise Lost(
+                f"{self} cannot continue, because the outcome of its last commit is not known; call consume again to"
+                " resume from the stored position"
+            )
         if not self._stored_revision or not self._lock.is_held:
-            raise Lost(f"{self} is no longer active in this process")
+            raise Lost(
+                f"{self} is no longer active in this process, because it does not hold its lock; call consume again to"
+                " resume"
+            )
         if self._reader.cluster.is_replaced:
-            raise Lost(f"the cluster of {self} has been replaced; consume again from the stored position")
+            raise Lost(
+                f"{self} cannot continue, because the cluster has been replaced, for example by a restore; call consume"
+                " again to resume from the stored position"
+            )
 
     def _end(self) -> None:
         """Stop reading entries, and close the watch connection. If another thread or task is waiting for entries,
@@ -454,7 +467,9 @@ def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) ->
         try:
             _, rows = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
         except Forbidden as error:
-            raise Forbidden(f"to find the slowest consumer, trim needs a token that may read {_POSITIONS}") from error
+            raise Forbidden(
+                f"cannot trim the tape, because this token may not read the consumer positions under {_POSITIONS}"
+            ) from error
         positions = [_checked_position(key, value) for key, value, _ in rows if key.split("/", 2)[2:] == [prefix]]
         if not positions:
             raise Conflict(
@@ -469,7 +484,7 @@ def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) ->
 def _number_in(prefix: str, through: TapeEntry[Any] | int) -> int:
     """Return the number that a `through` argument stands for. Raises BadRequest."""
     if not isinstance(through, TapeEntry):
-        return integer_of("through must be an entry or its number", through, least=0)
+        return integer_of("`through` must be a tape entry or an entry number", through, least=0)
     if through.key != entry_key(prefix, through.number):
         raise BadRequest(f"{through.key!r} is not an entry of the tape {prefix!r}")
     return through.number

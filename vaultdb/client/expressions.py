@@ -148,8 +148,8 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
             return comparison._replace(what="number", operand=str(operand))
         if not preserves_order(codec):
             raise BadRequest(
-                f"nodes cannot compare numbers that the codec {codec.name} has written:"
-                f" store {name!r} with `client.using(codec=JSON)`, and compare it there"
+                f"cannot compare {name!r} with a number, because the server cannot read numbers encoded by the"
+                f" {codec.name} codec; use `client.using(codec=JSON)` to write and compare this key"
             )
     if what == "value":
         operand = encode(operand)

@@ -111,7 +111,7 @@ class BaseFeed(Generic[V]):
 
     def _check(self) -> None:
         if self._generation != forks.generation:
-            raise Lost("the feed belongs to the parent of this process; create a new one after the fork")
+            raise Lost("a feed cannot be used after a fork; create a new one in the child process")
         if self._error is not None:
             raise copy(self._error) from self._error
 

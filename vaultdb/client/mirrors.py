@@ -272,13 +272,19 @@ class MirrorState(Generic[V]):
         long. Raises TooStale or Lost afterwards if the revision was not reached.
         """
         if isinstance(revision, bool):
-            raise BadRequest(f"{revision} is not a revision; to wait for a deletion, use `txn(…).revision`")
+            raise BadRequest(
+                f"expected a revision, not {revision}; delete() returns a bool, so to wait for a deletion, delete the"
+                " key in a transaction and pass `txn(…).revision`"
+            )
         revision = integer_of("revision must be the integer that a write returned", revision, least=0)
         if timeout_s is None:
             timeout_s = self._calls.timeout_s
         timeout_s = seconds_of("timeout_s", timeout_s, least="non-negative")
         if self.revision < revision and self._notifier is not None and self._notifier is self._current():
-            raise BadRequest("on_change cannot wait for its own mirror, which is not updated until it returns")
+            raise BadRequest(
+                "an on_change callback cannot wait for its own mirror, because the mirror is not updated until the"
+                " callback returns"
+            )
         self._waiters[wake] = revision
         try:
             self._wake_waiters()
@@ -414,7 +420,7 @@ class Mirror(Mapping[str, V]):
         if self._state.error is not None:
             raise self._state.error
         if self._generation != forks.generation:
-            raise Lost("the mirror belongs to the parent of this process; create a new one after the fork")
+            raise Lost("a mirror cannot be used after a fork; create a new one in the child process")
         return self._state
 
     def _checked(self) -> MirrorState[V]:

@@ -21,7 +21,7 @@ def resolved(moment: int | datetime | time | str) -> int | datetime:
         if not moment.strip().isdecimal():  # Digits could be a revision, a date or a time of day.
             with contextlib.suppress(ValueError):
                 return utc_of(parse_time(moment.strip(), datetime.now(UTC)))
-        raise BadRequest(f"{moment!r} is not a time, such as {EXAMPLES}; a revision must be an int")
+        raise BadRequest(f"{moment!r} is not a time; specify a time such as {EXAMPLES}, or pass a revision as an int")
     if isinstance(moment, time):
         moment = datetime.combine(datetime.now(moment.tzinfo), moment)
     if not isinstance(moment, datetime):
@@ -49,7 +49,7 @@ def parse_time(text: str, now: datetime) -> datetime:
     else:
         parsed = datetime.fromisoformat(text)
     if zone is not None and parsed.tzinfo is not None:
-        raise BadRequest("give either an offset or a time zone, not both")
+        raise BadRequest("a time can have either an offset or a time zone, but not both")
     return parsed if zone is None else parsed.replace(tzinfo=zone)
 
 
@@ -84,8 +84,10 @@ def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:
     wall = time.replace(tzinfo=None)
     name = f"{wall.isoformat(' ')} ({time.tzinfo or 'local time'})"
     if shown[0].replace(tzinfo=None) != wall:
-        raise BadRequest(f"{name} does not exist, because the clocks were set forward then")
+        raise BadRequest(f"the time {name} does not exist, because it is skipped when the clocks go forward")
     if not time.fold and not trusts_fold and second.timestamp() <= wall_ms() / 1000:
         choices = " or ".join(one.isoformat() for one in shown)
-        raise BadRequest(f"{name} occurs twice, because the clocks were set back then; give the offset: {choices}")
+        raise BadRequest(
+            f"the time {name} occurs twice, because the clocks were set back; specify the UTC offset: {choices}"
+        )
     return second if time.fold else first

@@ -55,7 +55,9 @@ class BaseTransaction(Generic[V]):
     def require(self, lock: Lock) -> None:
         """Make `transact` raise Lost, and write nothing, unless `lock` is still held at the commit."""
         if not isinstance(lock, Lock):
-            raise BadRequest(f"require takes the lock from `with client.lock(name) as lock`, not {type(lock).__name__}")
+            raise BadRequest(
+                f"require() expects a lock from `with client.lock(name) as lock`, not {type(lock).__name__}"
+            )
         self._running().locks.append(lock)
 
     def advance(self, consumer: BaseConsumer[Any], through: TapeEntry[Any] | int) -> None:
@@ -64,9 +66,11 @@ class BaseTransaction(Generic[V]):
         """
         attempt = self._running()
         if not isinstance(consumer, BaseConsumer):
-            raise BadRequest(f"advance takes a consumer from `client.consume`, not {type(consumer).__name__}")
+            raise BadRequest(f"advance() expects a consumer from `client.consume`, not {type(consumer).__name__}")
         if attempt.position is not None:
-            raise BadRequest("advance can be called only once in a transaction; pass it the last entry processed")
+            raise BadRequest(
+                "advance() can be called only once in a transaction; pass it the last entry that you processed"
+            )
         attempt.position = consumer, through
 
     def _running(self) -> Attempt:

@@ -64,7 +64,7 @@ class DiskUsage:
 
 def read_usage(calls: ClientCalls[Any], prefix: str, separator: str, limit: int, read: Read | None) -> Steps[Usage]:
     if not (isinstance(prefix, str) and isinstance(separator, str)):
-        raise BadRequest("the prefix and the separator must be str")
+        raise BadRequest("the prefix and the separator must be strings")
     limit = integer_of("limit must be a positive integer", limit, least=1)
     query: dict[str, str | int] = {"prefix": prefix, "separator": separator, "limit": limit}
     level = calls.executor.level(calls.read_level if read is None else read_of(read))

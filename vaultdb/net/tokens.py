@@ -43,7 +43,8 @@ def new_file(path: Path) -> Iterator[TextIO]:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError as error:
         raise ConfigInvalid(
-            str(path), ["already exists, and may be the only copy of a token; move it, or choose another file"]
+            str(path),
+            ["the file already exists, and may contain the only copy of a token; move it, or choose another file"],
         ) from error
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as file:

@@ -161,7 +161,9 @@ class MemoryNode:
 
     def _connect(self) -> socket.socket:
         if os.getpid() != self._pid:  # the node's thread does not exist in a forked process
-            raise ConnectionRefusedError("this in-memory node is in another process")
+            raise ConnectionRefusedError(
+                "an in-memory node cannot be used in another process; create a new one after the fork"
+            )
         with self._connect_lock:
             if self.address not in in_memory.nodes:
                 raise ConnectionRefusedError("this in-memory node is closed")
@@ -179,7 +181,9 @@ class MemoryNode:
     def _call_in_loop(self, action: Callable[[], T]) -> T:
         """Run `action` in the node's thread. Raise Unavailable if the node is closed, or in a forked process."""
         if os.getpid() != self._pid:
-            raise Unavailable(f"the in-memory node {self.address} is in another process")
+            raise Unavailable(
+                f"the in-memory node {self.address} was created in another process, and cannot be used after a fork"
+            )
         if self._loop.is_closed():
             raise Unavailable(f"the in-memory node {self.address} is closed")
 

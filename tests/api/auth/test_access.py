@@ -462,5 +462,5 @@ def test_comparing_a_range_needs_the_right_to_read_all_of_it() -> None:
     reader = Rights(read=(b"a/",))
     reader.check_command(comparison(b"a/", b"a0"))
     for rights, start, end in ((reader, b"a/", b"b"), (reader, b"a/", b""), (Rights(write=(b"",)), b"a/", b"a0")):
-        with pytest.raises(Forbidden, match="may not read all of that range"):
+        with pytest.raises(Forbidden, match="may not read some of the keys"):
             rights.check_command(comparison(start, end))

@@ -326,8 +326,8 @@ class TestTransactions:
             ({"when": []}, ['the field "when" is unknown', "compare, then, else"]),
             ({"then": {}}, ['the field "then" is an object', "an array of objects"]),
             ({"then": [1]}, ["then[0] is a number"]),
-            ({"then": [{}]}, ["then[0]: ", "none is given"]),
-            ({"then": [{"get": "a"}, {"get": "a", "put": "b"}]}, ["then[1]: ", "put and get are given"]),
+            ({"then": [{}]}, ["then[0]: ", "this one has none"]),
+            ({"then": [{"get": "a"}, {"get": "a", "put": "b"}]}, ["then[1]: ", "this one has put and get"]),
             ({"then": [{"put": "a"}]}, ["then[0]: ", "neither is given"]),
             ({"then": [{"put": "a", "value": "", "value_base64": ""}]}, ["both are given"]),
             (
@@ -349,9 +349,9 @@ class TestTransactions:
             ({"then": [{"increment": "a", "min": None}]}, ['"min" is null']),
             ({"compare": [{"key": "a", "exists": True}]}, ["no operation"]),
             ({"compare": [{"exists": True}], "then": [{"get": "a"}]}, ['compare[0]: the field "key" is missing']),
-            ({"compare": [{"key": "a"}], "then": [{"get": "a"}]}, ["compare[0]: ", "none is given"]),
+            ({"compare": [{"key": "a"}], "then": [{"get": "a"}]}, ["compare[0]: ", "this one has none"]),
             ({"compare": [{"key": "a", "exists": 1}], "then": [{"get": "a"}]}, ['"exists" is a number']),
-            ({"compare": [{"key": "a", "exists": True, "relation": "<"}], "then": [{"get": "a"}]}, ["can only be ="]),
+            ({"compare": [{"key": "a", "exists": True, "relation": "<"}], "then": [{"get": "a"}]}, ['must be "="']),
             ({"compare": [{"key": "a", "revision": 1, "relation": "=="}], "then": [{"get": "a"}]}, ["one of = != < >"]),
             ({"compare": [{"key": "a", "revision": -1}], "then": [{"get": "a"}]}, ["compare[0]: ", "revision"]),
             ({}, ["no operation"]),
@@ -492,8 +492,8 @@ class TestRanges:
     @pytest.mark.parametrize(
         ("query", "phrase"),
         [
-            ("", "no range is given"),
-            ("limit=5", "no range is given"),
+            ("", "no range was specified"),
+            ("limit=5", "no range was specified"),
             ("prefix=a&start=b", "prefix cannot be combined"),
             ("start=b&end=a", "the range is empty"),
             ("start=b&end=b", "the range is empty"),
@@ -580,7 +580,7 @@ class TestBatches:
             ({"operations": [{"get": "a"}, {"get": ""}]}, "operations[1]: the key is empty"),
             ({"operations": [{"put": "a", "value": "", "if_revision": -1}]}, "operations[0]: if_revision is -1"),
             ({"operations": [{"put": "a", "value": "", "if_revision": "1"}]}, '"if_revision" is a string'),
-            ({"operations": [{"if_revision": 1}]}, "none is given"),
+            ({"operations": [{"if_revision": 1}]}, "this one has none"),
             ({"operations": [{"put": "a", "value": ""}, {"delete": "a", "value": ""}]}, "operations[1]: "),
         ],
     )

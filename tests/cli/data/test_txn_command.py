@@ -135,7 +135,7 @@ def test_an_error_reports_its_line(text: str, fault: str) -> None:
         ),
         (
             '{"compare": [{"key": "a", "exists": true, "relation": "<"}]}',
-            'compare[0]: the field "relation" is "<"; with exists it can only be =',
+            'compare[0]: the field "relation" must be "=" in an "exists" comparison, not "<"',
         ),
         ('{"compare": [{"exists": true}]}', "compare[0]: "),
     ],

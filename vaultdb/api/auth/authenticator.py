@@ -227,7 +227,9 @@ class Authenticator:
             raise Unauthorized(_TOKEN_REQUIRED)
         principal = self.principal_of_certificate(name)
         if principal is None:
-            raise Unauthorized(f"{_TOKEN_REQUIRED}. No token has the name of this certificate, {shown(name)}")
+            raise Unauthorized(
+                f"the client certificate's name, {shown(name)}, does not match any token, so {_TOKEN_REQUIRED}"
+            )
         return principal
 
     def authenticate_token(self, token: bytes, address: str) -> Principal:

@@ -93,7 +93,10 @@ class Rights(NamedTuple):
 
     def check_purge(self, key: bytes) -> None:
         if not self.may_purge(key):
-            message = f'this token may not purge {shown(key)}: it needs the right "purge" for it, or "{MEMBERS}"'
+            message = (
+                f'this token may not purge {shown(key)}; that requires the "purge" right for this key, or the'
+                f' "{MEMBERS}" right'
+            )
             raise Forbidden(message).naming(key=key.decode(errors="replace"))
 
     def check_range(self, start: bytes, end: bytes, *, writes: bool = False) -> None:
@@ -104,14 +107,16 @@ class Rights(NamedTuple):
             if not any(_prefix_contains(start, end, prefix) for prefix in prefixes):
                 allowed = ", ".join(f"prefix={prefix.decode(errors='replace')}" for prefix in prefixes[:3])
                 hint = (f"; it has access to {allowed}") if allowed else ""
-                raise Forbidden(f"this token may not {access} all of that range{hint}")
+                raise Forbidden(f"this token may not {access} some of the keys in the requested range{hint}")
 
     def check_command(self, command: Command) -> None:
         """Check every key that a command names. Unknown commands are refused."""
         try:
             possible = effects.possible(command)
         except KeyError:
-            raise Forbidden("this kind of command is not permitted for any token") from None
+            raise Forbidden(
+                "the command was refused, because its type is unknown and its permissions cannot be checked"
+            ) from None
         for action, names in possible:
             if action.target == effects.RANGE:
                 self.check_range(*names, writes=action.changes)

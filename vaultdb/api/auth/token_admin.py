@@ -118,7 +118,9 @@ class TokenManager:
     def _check_limits_supported(self) -> None:
         # An older node would ignore the limits, and drop them when it changes the table.
         if self._node.commands_in_use < COMMANDS_WITH_LIMITS:
-            raise ChangeRefused("token limits need a newer format; run `vaultdb cluster upgrade` first")
+            raise ChangeRefused(
+                "token limits are not available until the cluster is upgraded; run `vaultdb cluster upgrade` first"
+            )
 
     async def _read(self) -> TokenTable:
         self._caller.rights.check(TOKENS)
@@ -149,7 +151,9 @@ def _requested_rights(spec: TokenSpec) -> Rights:
             'the token has no rights; specify a "role", prefixes in "read", "write" or "purge", or rights in "may"'
         )
     if JOIN in rights.may and rights != Rights(may=frozenset({JOIN})):
-        raise BadRequest(f'the right "{JOIN}" cannot be combined with others, because the token can be used only once')
+        raise BadRequest(
+            f'the "{JOIN}" right cannot be combined with other rights, because a join token can be used only once'
+        )
     return rights
 
 
@@ -162,7 +166,8 @@ def _check_may_change(caller: AccessToken, target: AccessToken | AccessRole) -> 
     if not caller.rights.covers(target.rights):
         kind = "role" if isinstance(target, AccessRole) else "token"
         raise Forbidden(
-            f"the {kind} {shown(target.name)} has rights that this token lacks; use a token that has them all"
+            f"cannot change or remove the {kind} {shown(target.name)}, because it has rights that this token lacks; use"
+            " a token that has all of those rights"
         )
 
 
@@ -205,7 +210,9 @@ async def _update_table(node: KeyAccess, change: Callable[[TokenTable], TokenTab
         holders: list[AccessToken | AccessRole] = [*new.tokens, *new.roles]
         # An older node would ignore the right, and drop it when it changes the table.
         if node.commands_in_use < COMMANDS_WITH_PURGE_RIGHT and any(one.rights.purge for one in holders):
-            raise ChangeRefused('the right "purge" needs a newer format; run `vaultdb cluster upgrade` first')
+            raise ChangeRefused(
+                'the "purge" right is not available until the cluster is upgraded; run `vaultdb cluster upgrade` first'
+            )
         return token_table.encode(new)
 
     revision = await update_internal_key(node, limits.TOKENS_KEY, changed)

@@ -177,7 +177,9 @@ def with_token_limits(table: TokenTable, name: str, changes: Mapping[str, int | 
     token.
     """
     if name == ROOT:
-        raise BadRequest("the root token cannot be limited; give the client a token of its own")
+        raise BadRequest(
+            "limits cannot be set on the root token; create a separate token for the client that you want to limit"
+        )
     old = table.token(name)
     new = dataclasses.replace(old, own_limits=old.own_limits._replace(**changes))
     return table._replace(tokens=[new if token is old else token for token in table.tokens])

@@ -90,7 +90,7 @@ async def read_log(node: ArchiveSource, after: int | None) -> Fields:
     found = await node.ask_consensus(READ_LOG, (first, state.applied_index))
     cluster_id = await _cluster_id(node)
     if found["entries"] is None:
-        raise Compacted(f"this node no longer has the log entry {first + 1}")
+        raise Compacted(f"cannot archive log entry {first + 1}, because this node no longer has it")
     return {
         "entries": found["entries"],
         "cluster_id": cluster_id,
@@ -113,7 +113,9 @@ def _is_held_by(owner: bytes) -> Compare:
 async def _cluster_id(node: ArchiveSource) -> str:
     cluster_id = (await node.ask_consensus(MEMBERS_HERE)).get("cluster_id")
     if not cluster_id:
-        raise Unavailable("the cluster has no id yet")
+        raise Unavailable(
+            "cannot archive the cluster, because it has no id yet; try again once it has elected a leader"
+        )
     return str(cluster_id)
 
 

@@ -143,9 +143,14 @@ class Backup:
 
     def _check_limits(self, sent_bytes: int, seconds: float) -> None:
         if seconds > SLOW_CLIENT_GRACE_S and sent_bytes < seconds * limits.BACKUP_RATE_BYTES_MIN:
-            raise Unavailable(f"the client read only {sent_bytes} bytes in {seconds:.0f} s")
+            raise Unavailable(
+                f"the backup was aborted as too slow: the client read only {sent_bytes} bytes in {seconds:.0f} s"
+            )
         if disks.free_bytes(self._directory) < self._reserve_bytes:
-            raise Unavailable(f"less than {self._reserve_bytes} bytes (disk.reserve_bytes) are free on the disk")
+            raise Unavailable(
+                "the backup was aborted, because the node's free disk space is below disk.reserve_bytes"
+                f" ({self._reserve_bytes} bytes)"
+            )
 
     def _content(self, file: ManifestFile) -> Iterator[bytes]:
         remaining_bytes = file.bytes

@@ -82,7 +82,9 @@ class HistoryClient:
             until = (await self._revisions_at(spec, spec.until_ms))[-1]
         if after > until != ipc.NOW:
             if not first_timed:
-                raise BadRequest(f"the period starts at revision {after + 1}, which is after its end, {until}")
+                raise BadRequest(
+                    f"the start of the requested period (revision {after + 1}) is after its end (revision {until})"
+                )
             after = until
         spec = spec._replace(revision=after, until=until, time_ms=None, until_ms=None)
         found, index = await self._query(spec)
@@ -121,8 +123,8 @@ class HistoryClient:
             return range(first, last + 1)
         if result.is_time_ambiguous:
             raise Compacted(
-                f"the state at {format_time(time_ms)} is not certain, because the leader's clock jumped around that"
-                " time; specify a revision instead, which you can find in the history of a key"
+                f"cannot determine the revision at {format_time(time_ms)}, because the leader's clock jumped around"
+                " that time; specify a revision instead, which you can find in the history of a key"
             )
         if found.oldest > found.revision:
             raise Compacted(

@@ -46,7 +46,10 @@ async def purge(node: RetentionNode, key: bytes, by: str) -> admin_replies.Purge
 
 async def _check_supported(node: RetentionNode) -> None:
     if (await node.versions())["in_use"]["commands"] < COMMANDS_WITH_RETENTION:
-        raise ChangeRefused("retention rules and purges need a newer format; run `vaultdb cluster upgrade` first")
+        raise ChangeRefused(
+            "retention rules and purges are not available until the cluster is upgraded; run `vaultdb cluster upgrade`"
+            " first"
+        )
 
 
 def _with_rule(value: bytes | None, rule: PrefixRule) -> bytes:

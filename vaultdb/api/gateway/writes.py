@@ -273,8 +273,8 @@ def _outcome_of(
         return decode_failure(body, revision, replayed)
     # The api proposes only well-formed commands, so this one needs a newer version than the cluster uses.
     return ChangeRefused(
-        "this command needs a newer format, so nothing was changed; run `vaultdb cluster upgrade` once all nodes have"
-        " this release"
+        "this command is not available until the cluster is upgraded, so nothing was changed; run"
+        " `vaultdb cluster upgrade` once all nodes have this release"
     )
 
 

@@ -69,7 +69,7 @@ def _load_extension(app: flask.Flask, name: str) -> None:
     try:
         init_app = pkgutil.resolve_name(name)
         if inspect.iscoroutinefunction(init_app):
-            raise TypeError("the function must not be async")
+            raise TypeError("an extension's setup function must not be async")
         init_app(app)
     except (Exception, SystemExit) as error:
         logger("api.http").error("extension failed", extension=name, exc_info=error)
@@ -192,7 +192,7 @@ def _read_body(bytes_max: int, headers: Headers) -> bytes:
         raise errors.BadRequest("this WSGI server cannot find the end of a chunked body; send Content-Length")
     body = request.get_data()
     if announced is not None and len(body) != announced:
-        raise errors.BadRequest(f"the body has {len(body)} bytes; Content-Length announced {announced}")
+        raise errors.BadRequest(f"the body is {len(body)} bytes long, but Content-Length is {announced}")
     checks.check_received_bytes(bytes_max, len(body))
     return body
 

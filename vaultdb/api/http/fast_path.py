@@ -187,7 +187,7 @@ class FastPathHandler(HttpHandler):
     ) -> None:
         try:
             if values is None:
-                raise error or AssertionError("a read ended with neither values nor an error")
+                raise error or AssertionError("internal error: a read finished without a result")
             answer = _read_response(request.key, head, values, node)
         except Exception as fault:  # noqa: BLE001  as in `handle`
             answer = error_response(fault, request.path, request.id)

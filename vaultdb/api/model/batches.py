@@ -49,7 +49,7 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     if if_revision is not None and if_revision < 0:
         raise BadRequest(f"if_revision is {if_revision}; it must be 0 (no such key) or a revision")
     if kind == commands.LAST:
-        raise BadRequest("the last number of a tape can be read in a transaction, but not in a batch")
+        raise BadRequest('the "last" operation is allowed only in a transaction, not in a batch')
     if kind == commands.APPEND and if_revision is not None:
         raise BadRequest("if_revision cannot be used with append, which always creates a new key; use a transaction")
     if kind == commands.GET:
@@ -163,7 +163,7 @@ def _check_revision(item: BatchItem, outcome: BatchOutcome) -> BatchOutcome:
     if isinstance(outcome, VaultError):
         return outcome
     if command is not None:
-        assert isinstance(outcome, WriteResult), "it is a write"
+        assert isinstance(outcome, WriteResult), "internal error: a write in a batch returned the result of a read"
         try:
             return conditional_result(outcome, key)
         except VaultError as refusal:

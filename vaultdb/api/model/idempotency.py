@@ -103,7 +103,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
     """
     _checked_sequence(sequence)
     if not 1 <= lowest <= sequence:
-        raise BadRequest(f"Vaultdb-Session: lowest is {lowest}; it must be from 1 to seq, which is {sequence}")
+        raise BadRequest(f"Vaultdb-Session: lowest is {lowest}, but it must be between 1 and seq ({sequence})")
     return IdempotencyKey(session=parse_session(session), sequence=sequence, lowest=lowest)
 
 

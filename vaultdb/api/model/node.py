@@ -220,7 +220,7 @@ async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[byt
         result = await write(node, commands.unchecked_txn([unchanged], [(commands.PUT, key, update(found.value))], []))
         if result.succeeded:
             return result.revision
-    raise Busy("the change conflicted with concurrent changes; try again")
+    raise Busy("the change was not made, because other clients kept changing the same data; try again")
 
 
 def write_all(

@@ -41,7 +41,7 @@ def _verb(*names: str) -> str:
     """Return the verb of an operation with these fields. Raises BadRequest if they do not belong together."""
     verbs = [verb for verb in _FIELDS_BY_VERB if verb in names]
     if len(verbs) != 1:
-        given = f"{' and '.join(verbs)} are given" if verbs else "none is given"
+        given = f"this one has {' and '.join(verbs)}" if verbs else "this one has none"
         raise BadRequest(f"an operation must have exactly one of put, delete, get, increment, append and last; {given}")
     verb = verbs[0]
     for name in names:
@@ -77,7 +77,7 @@ def compare_range(bounds: Mapping[str, bytes], count: int, revision: int) -> com
     with a limit has read.
     """
     if not bounds:
-        raise BadRequest("the comparison has no range; give a prefix, a start or an end")
+        raise BadRequest("the comparison has no range; specify a prefix, a start key or an end key")
     prefix = bounds.get("prefix", b"")
     end = min(filter(None, (commands.end_of_prefix(prefix), bounds.get("end"))), default=b"")
     return commands.compare_range(max(prefix, bounds.get("start", b"")), end, count, revision)
@@ -92,7 +92,9 @@ def as_command(operation: Op) -> Command:
             return commands.PUT, [key, value], ttl_ms, lease
         case [commands.DELETE, key]:
             return commands.DELETE, [key]
-    assert isinstance(operation, commands.Increment | commands.Append), "other operations exist only in transactions"
+    assert isinstance(operation, commands.Increment | commands.Append), (
+        "internal error: this operation is valid only in a transaction"
+    )
     return operation
 
 

@@ -157,7 +157,7 @@ class KeyCommand(RedisCommand):
         if self.handler is not None:
             return self.handler(buffer, arguments)
         plan = None if self.plan is None else self.plan(arguments)
-        assert plan is not None, "a command without a handler always has a plan"
+        assert plan is not None, "internal error: the command has neither a handler nor a plan"
         return buffer.execute_plan(plan)
 
     def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:  # noqa: ARG002

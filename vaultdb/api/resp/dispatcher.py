@@ -168,7 +168,7 @@ class CommandDispatcher:
             waiting.clear()
         if batch.needs_node:
             self._load.write_requests += len(batch.writes)
-            assert self._node is not None, "commands that need the node are refused before login"
+            assert self._node is not None, "internal error: a command was dispatched before login"
             self.is_in_flight = True
             if batch.writes and self._broker.pending_subscriptions:
                 self._task = asyncio.ensure_future(self._begin_after_subscriptions(batch, self._node))
@@ -221,7 +221,7 @@ class CommandDispatcher:
         """Add a command to the batch if it can be expressed as a single read or write, and otherwise start its handler.
         Return False if it must wait until the batch has been answered. Raises CommandError or Rejected.
         """
-        assert self._node is not None, "the command was checked"
+        assert self._node is not None, "internal error: a command was dispatched before login"
         plan = None if command.plan is None else command.plan(arguments)
         if isinstance(plan, ReadPlan):
             for key in plan.keys:
@@ -257,11 +257,11 @@ class CommandDispatcher:
         if isinstance(outcome, Exception):
             self._finish([failure_reply(command, outcome)])
         else:
-            assert outcome.replies is not None, "nothing was watched"
+            assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._finish(outcome.replies)
 
     async def _run_node_handler(self, command: NodeCommand, arguments: Arguments) -> None:
-        assert self._node is not None, "the command was checked"
+        assert self._node is not None, "internal error: a command was dispatched before login"
         try:
             if command.writes:
                 await self._broker.wait_for_subscriptions()

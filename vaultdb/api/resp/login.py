@@ -92,7 +92,7 @@ class RedisLogin:
         key = GlobPattern(name).prefix if is_pattern else name
         if key.startswith(NOTIFICATION_PREFIX):
             key = key.partition(b":")[2] if key.startswith(KEYSPACE) else b""
-        assert self.principal is not None, "subscribing requires a login"
+        assert self.principal is not None, "internal error: a subscription was accepted before login"
         if name not in SENTINEL_CHANNELS:
             self.principal.rights.check_read(key)
         return self.principal

@@ -158,7 +158,7 @@ class RedisSession:
 
     def enqueue(self, call: CommandCall, size_bytes: int) -> None:
         """Queue a command for EXEC. Raises CommandError if the transaction becomes too large."""
-        assert self.queue is not None, "MULTI comes first"
+        assert self.queue is not None, "internal error: a command was queued outside MULTI"
         self.queue_bytes += size_bytes
         if len(self.queue) == limits.COMMAND_OPERATIONS_MAX or self.queue_bytes > limits.REDIS_REQUEST_BYTES_MAX:
             limit = f"{limits.COMMAND_OPERATIONS_MAX} commands and {limits.REDIS_REQUEST_BYTES_MAX} bytes"

@@ -215,7 +215,10 @@ class AsyncBatcher:
                 fail(call.future, copy(error))
         except BaseException:
             for call in calls:
-                fail(call.future, Undecided("the event loop was stopped"))
+                fail(
+                    call.future,
+                    Undecided("the outcome of this call is unknown, because the event loop stopped before it finished"),
+                )
             raise
         finally:
             if queue.has_writes:

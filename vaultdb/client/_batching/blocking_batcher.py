@@ -198,7 +198,9 @@ class BlockingBatcher:
         is_late = False
         while call.result is None:
             if clock.ms_until(deadline_ns) < 0:
-                raise Undecided("the thread that was sending this call was interrupted")
+                raise Undecided(
+                    "the outcome of this call is unknown, because the thread that was sending it was interrupted"
+                )
             if batch := queue.claim_batch(call, thread, is_late=is_late):
                 batch.execute(self._transport, queue.order)
             else:

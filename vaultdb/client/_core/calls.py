@@ -78,13 +78,13 @@ class ClientCalls(Generic[V]):
         except VaultError:
             raise
         except Exception as error:
-            raise BadRequest(f"the codec {codec.name} cannot encode this value: {error}") from error
+            raise BadRequest(f"the {codec.name} codec cannot encode this value: {error}") from error
         if codec not in BUILT_IN:
             try:
                 codec.decode(encoded)
             except Exception as error:
                 raise BadRequest(
-                    f"the codec {codec.name} would not be able to decode this value after storing it: {error}"
+                    f"the {codec.name} codec would not be able to decode this value after storing it: {error}"
                 ) from error
         return encoded
 
@@ -137,8 +137,8 @@ class ClientCalls(Generic[V]):
         """
         if not reads_decimal_text(self.codec):
             raise BadRequest(
-                f"an increment stores decimal text, which the codec {self.codec.name} would misread:"
-                f" use `client.using(codec=JSON)` for the counter {key!r}"
+                f"cannot increment {key!r}, because counters are stored as decimal text, which the {self.codec.name}"
+                " codec would misread; use `client.using(codec=JSON)` for this key"
             )
         return increment_of(key, by, min, max)
 

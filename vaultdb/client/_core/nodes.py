@@ -196,7 +196,10 @@ def scheme_of(nodes: str | Sequence[str]) -> str:
     """
     found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
     if len(found) > 1:
-        raise ConfigInvalid("the client's node addresses", [f"they mix {' and '.join(sorted(found))}; use one scheme"])
+        raise ConfigInvalid(
+            "the client's node addresses",
+            [f"{' and '.join(sorted(found))} cannot be mixed; use the same scheme for all addresses"],
+        )
     return next(iter(found), "")
 
 
@@ -216,7 +219,7 @@ def _address_of(text: str) -> tuple[str, int]:
             f"the scheme {parts.scheme} is not supported; use host:port, http://host:port or https://host:port"
         )
     if parts.path not in ("", "/") or parts.query or parts.username:
-        raise ValueError("must have the form host:port")
+        raise ValueError("an address must have the form host:port")
     name = parts.hostname or ""
     host = hosts.canonical(name.removesuffix("."))
     return host + "." * name.endswith("."), DEFAULT_PORT if parts.port is None else parts.port

@@ -440,7 +440,7 @@ def value_of(value: object) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
         raise BadRequest(f"a codec's `encode` must return bytes, not {type(value).__name__}")
     if len(value) > limits.VALUE_BYTES_MAX:
-        raise TooLarge(f"the value has {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}")
+        raise TooLarge(f"the value is {len(value)} bytes long; the limit is {limits.VALUE_BYTES_MAX}")
     return bytes(value)
 
 
@@ -455,7 +455,9 @@ def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
             key_of(key), convert(by), None if min is None else convert(min), None if max is None else convert(max)
         )
     except TypeError as error:
-        raise BadRequest(f"by, min and max must be integers or Decimals, not {by!r}, {min!r} and {max!r}") from error
+        raise BadRequest(
+            f"`by`, `min` and `max` must be integers or Decimals, not {by!r}, {min!r} and {max!r}"
+        ) from error
 
 
 def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:

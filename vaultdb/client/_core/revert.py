@@ -38,7 +38,9 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
     The stored bytes are written back, so the codec plays no part.
     """
     if isinstance(target, RevertPreview) == (moment is not None):
-        raise BadRequest("call revert either with a prefix and `to` (a revision or time), or with only a preview")
+        raise BadRequest(
+            "invalid arguments for revert; call either revert(prefix, to=revision_or_time) or revert(preview)"
+        )
     if not isinstance(target, RevertPreview):
         assert moment is not None
         target = yield from _stored_preview(calls, target, moment)
@@ -46,8 +48,8 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
         return None
     if len(target.steps()) > 1:
         raise TooLarge(
-            f"{len(target._stored)} keys differ, which exceeds the limits of one atomic write; choose a longer prefix,"
-            " or revert each of the preview's `steps()`"
+            f"cannot revert {len(target._stored)} keys at once, because that exceeds the limits of one atomic write;"
+            " choose a longer prefix, or revert each of the preview's `steps()`"
         )
     compare = [Key(one.key).revision == one.after.revision for one in target._stored]
     outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
@@ -74,7 +76,8 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
             raise Compacted(f"cannot revert {one.key!r}, because its history for that revision is no longer kept")
         if one.bound:
             raise Conflict(
-                f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix"
+                f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix that"
+                " excludes this key"
             )
     return RevertPreview(found, had_ttl, found)
 

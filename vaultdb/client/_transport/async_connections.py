@@ -368,7 +368,10 @@ class AsyncConnectionPool:
             async with asyncio.timeout_at(deadline):
                 await state.http_slots.acquire()
         except TimeoutError as error:
-            raise Unavailable(f"{HTTP_CALLS_MAX} other calls of this client are in progress") from error
+            raise Unavailable(
+                f"timed out waiting for a connection, because this client already has {HTTP_CALLS_MAX} other calls in"
+                " progress"
+            ) from error
         idle = state.idle.setdefault(port, deque())
         connection = None
         try:

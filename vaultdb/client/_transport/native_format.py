@@ -224,7 +224,7 @@ def _single_result(operation: Operation, reply: Any) -> NodeReply:
 def _values_of(request: GetMany, reply: Sequence[Any]) -> NodeReply:
     found = [*map(KeyState, reply[1::2], reply[2::2])] if request.with_revisions else reply[1:]
     if not 0 < len(found) <= len(request.keys):
-        raise ValueError(f"received {len(found)} values for {len(request.keys)} keys")
+        raise ValueError(f"the node returned {len(found)} values, but {len(request.keys)} keys were requested")
     return NodeReply(found, reply[0])
 
 

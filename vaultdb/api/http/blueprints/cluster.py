@@ -98,7 +98,7 @@ async def change_members(
 
 def _parse_member_id(text: str) -> int:
     if not (re.fullmatch("[0-9]{1,5}", text) and int(text) <= 10_000):
-        raise BadRequest(f"the member in the path is {shown(text)}; it must be an id, from 0 to 10000")
+        raise BadRequest(f"the member id in the path is {shown(text)}; it must be a number from 0 to 10000")
     return int(text)
 
 

@@ -60,18 +60,24 @@ class HistoryQuery(ReadQuery, PeriodQuery):
     def spec(self) -> HistorySpec:
         if self.key is not None:
             of_range = ("prefix", "start", "end", "from_revision", "from_", "to_revision", "to", "format")
-            self.refuse(*of_range, because="is for the history of a range, and cannot be combined with key=")
+            self.refuse(*of_range, because="applies only to the history of a range, and cannot be combined with key=")
             revision, time_ms = self.moment("revision", "at")
             key = Range.of_key(self.key)
             return HistorySpec(ipc.VERSIONS, key, revision, level=self.level, limit=self.limit, time_ms=time_ms)
         if self.range is None:
-            raise BadRequest("key= is missing; send it for the history of one key, or prefix= for a range")
-        self.refuse("revision", "at", because="is for the history of a key; for a range, use to_revision= or to=")
+            raise BadRequest(
+                "no key or range was specified; use key= for the history of one key, or prefix= for a range"
+            )
+        self.refuse(
+            "revision",
+            "at",
+            because="applies only to the history of a single key; for a range, use to_revision= or to=",
+        )
         if self.format == "csv":
             self.refuse("limit", because="cannot be combined with format=csv, which returns all changes at once")
         (first, first_ms), (last, last_ms) = self.moment("from_revision", "from_"), self.moment("to_revision", "to")
         if first > last != ipc.NOW or (first_ms is not None and last_ms is not None and first_ms > last_ms):
-            raise BadRequest("the start of the period is after its end")
+            raise BadRequest("the start of the requested period is after its end")
         after, after_ms = max(0, first - 1), None if first_ms is None else first_ms - 1
         limit = ROWS_MAX if self.format == "csv" else self.limit
         return HistorySpec(ipc.CHANGE_LIST, self.range, after, last, self.level, limit, None, after_ms, last_ms)
@@ -137,13 +143,18 @@ async def diff(query: DiffQuery) -> Annotated[HttpResponse, replies.Diff]:
     """Compare a range at two revisions."""
     cancel_on_disconnect()
     if query.from_revision is None and query.from_ is None:
-        raise BadRequest("from_revision= is missing; send the revision to compare with, or a time as from=")
+        raise BadRequest(
+            "the starting point of the comparison is missing; specify a revision with from_revision=, or a time with"
+            " from="
+        )
     (begin, begin_ms), (until, until_ms) = query.moment("from_revision", "from_"), query.moment("to_revision", "to")
     if begin > until != ipc.NOW:
-        raise BadRequest(f"from_revision is {begin}, which is after to_revision, {until}")
+        raise BadRequest(f"from_revision ({begin}) must not be after to_revision ({until})")
     compared, start = query.range or Range(), query.cursor
     if start is not None and (start < compared.start or (compared.end and start >= compared.end)):
-        raise BadRequest("cursor= belongs to another range; send it with the same prefix, or start and end")
+        raise BadRequest(
+            "the cursor belongs to another range; specify the same range as in the request that returned it"
+        )
     spec = HistorySpec(ipc.DIFFERENCES, compared, begin, until, query.level, query.limit, start, begin_ms, until_ms)
     page = await current_node.history(spec)
     return history_pages.diff_response(page.spec, page.reply)

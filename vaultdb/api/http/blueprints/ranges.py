@@ -50,7 +50,7 @@ class ScanQuery(LevelQuery, RangeQuery):
             self.refuse("limit", "keys_only", "reverse", "final", because="cannot be combined with count=true")
         revision, time_ms = self.moment("at_revision", "at")
         if (revision, time_ms) != (ipc.NOW, None):
-            self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with an earlier revision")
+            self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with at_revision= or at=")
         return ScanSpec(
             self.range or Range(),
             self.level,
@@ -102,7 +102,7 @@ class DeleteRangeQuery(RangeQuery):
 async def delete_range(query: DeleteRangeQuery, headers: WriteHeaders) -> Annotated[HttpResponse, replies.RangeDeleted]:
     """Delete a range of keys."""
     if query.range is None:
-        raise BadRequest("no range is given; send prefix=, or start= and end= (an empty prefix selects all keys)")
+        raise BadRequest("no range was specified; use prefix=, or start= and end= (an empty prefix selects all keys)")
     result = await commit(commands.delete_range(*query.range, query.limit), headers.idempotency_key)
     return responses.write_document({"revision": result.revision, "deleted": result.keys, "more": result.body}, result)
 

@@ -141,9 +141,11 @@ class LevelQuery(Query):
         if self.consistency != "bounded":
             self.refuse("max_staleness_ms", because="requires consistency=bounded")
         elif self.max_staleness_ms == NO_BOUND:
-            raise BadRequest("consistency=bounded needs max_staleness_ms=")
+            raise BadRequest("consistency=bounded requires the parameter max_staleness_ms")
         if self.consistency == "session" and "min_revision" not in self.model_fields_set:
-            raise BadRequest("consistency=session needs min_revision=, the revision that the node must have reached")
+            raise BadRequest(
+                "consistency=session requires the parameter min_revision, the revision that the node must have reached"
+            )
         return ConsistencyLevel(self.consistency, self.max_staleness_ms, self.min_revision)
 
 

@@ -93,7 +93,10 @@ def _parse_item(members: Any) -> BatchItem:
     fields = json_body.validate(BatchOperation, members)
     if "txn" in fields:
         if len(fields) > 1:
-            raise BadRequest("txn cannot be combined with other fields; put conditions in its compare array")
+            raise BadRequest(
+                "a batch operation with a txn field cannot have other fields; move any conditions into the"
+                ' transaction\'s "compare" array'
+            )
         return transaction_item(fields["txn"])
     if_revision = fields.pop("if_revision", None)
     return batch_item(parse_operation(fields), if_revision)

@@ -98,7 +98,7 @@ def _parse_comparison(members: Any) -> commands.Compare:
         raise BadRequest('the field "key" is missing')
     given = [name for name in _OPERANDS if name in fields]
     if len(given) != 1:
-        detail = f"{' and '.join(given)} are given" if given else "none is given"
+        detail = f"this one has {' and '.join(given)}" if given else "this one has none"
         raise BadRequest(f"a comparison must have exactly one of {', '.join(_OPERANDS)}; {detail}")
     relation = fields.get("relation", "=")
     if relation not in RELATIONS:
@@ -108,7 +108,7 @@ def _parse_comparison(members: Any) -> commands.Compare:
         return commands.compare_revision(key, operand, RELATIONS[relation])
     if given[0] == "exists":
         if relation != "=":
-            raise BadRequest(f'the field "relation" is "{relation}"; with exists it can only be =')
+            raise BadRequest(f'the field "relation" must be "=" in an "exists" comparison, not "{relation}"')
         return commands.compare_exists(key, operand)
     compare = commands.compare_number if given[0] == "number" else commands.compare_value
     return compare(key, operand, RELATIONS[relation])
@@ -143,7 +143,7 @@ def parse_nested(members: Any, _default: object) -> commands.Txn:
 
 def _transaction(fields: dict[str, Any]) -> commands.Txn:
     if not fields.get("then") and not fields.get("else"):
-        raise BadRequest('the transaction has no operation; "then" or "else" must have at least one')
+        raise BadRequest('the transaction has no operations; add at least one to "then" or "else"')
     return commands.txn(fields.get("compare", []), fields.get("then", []), fields.get("else", []))
 
 

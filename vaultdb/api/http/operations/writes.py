@@ -37,7 +37,8 @@ class AckQuery(Query):
             for name in (b"idempotency-key", b"vaultdb-session", b"if-match", b"if-none-match"):
                 if name in headers:
                     raise BadRequest(
-                        f"ack=queued responds before the commit, so it cannot honour {name.decode().title()}"
+                        f"ack=queued cannot be combined with the {name.decode().title()} header, because the response"
+                        " is sent before the write is committed"
                     )
 
 

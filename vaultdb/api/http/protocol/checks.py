@@ -50,7 +50,7 @@ def check_received_bytes(bytes_max: int, size_bytes: int) -> None:
         if bytes_max == 0:
             raise BadRequest(_NO_BODY)
         what = "value" if bytes_max == limits.VALUE_BYTES_MAX else "body"
-        raise TooLarge(f"the {what} has {size_bytes} bytes or more; the limit is {bytes_max}")
+        raise TooLarge(f"the {what} is at least {size_bytes} bytes long; the limit is {bytes_max}")
 
 
 def check_write(headers: Headers) -> None:

@@ -89,7 +89,9 @@ def check_bytes(size_bytes: int) -> None:
     """Raise HeadersTooLarge if a head of `size_bytes` exceeds the limit."""
     limit = limits.HTTP_HEADER_BYTES_MAX
     if size_bytes > limit:
-        raise HeadersTooLarge(f"the request line and headers have {size_bytes} bytes or more; the limit is {limit}")
+        raise HeadersTooLarge(
+            f"the request line and headers are at least {size_bytes} bytes long; the limit is {limit}"
+        )
 
 
 def parse_error(error: httptools.HttpParserError, data: bytes) -> Rejected:

@@ -79,7 +79,7 @@ class ScriptProcess:
         (outcome,) = await self.execute([_EMPTY_JOB._replace(requests=[[CHECK, source]])])
         if isinstance(outcome, JobRefused):
             raise CommandError(outcome.reason)
-        assert isinstance(outcome, JobDone), "compiling needs no keys"
+        assert isinstance(outcome, JobDone), "internal error: a script requested keys while being compiled"
         if outcome.replies != [OK]:
             raise CommandError(outcome.replies[0][1:-2].decode(errors="replace"))
 
@@ -137,14 +137,14 @@ class _ForkServer:
     async def _fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
         if self._control is None:
             self._start()
-        assert self._control is not None, "the process was started"
+        assert self._control is not None, "internal error: the script process was not started"
         ours, theirs = socket.socketpair()
         try:
             with theirs:
                 socket.send_fds(self._control, [bytes([slot])], [theirs.fileno()])
             received = await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX)
             if not received:
-                raise ConnectionError("it exited immediately; see the node's log for details")
+                raise ConnectionError("the process exited immediately; see the node's log for details")
         except BaseException:
             ours.close()
             self.close()

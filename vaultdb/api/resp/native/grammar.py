@@ -52,7 +52,7 @@ class ArgumentReader:
         count = integer(what, self.take(what))
         left = len(self._words) - self._next
         if not 1 <= count <= left:
-            raise BadRequest(f"{what} is {count}; it must be at least 1, and at most the {left} arguments that follow")
+            raise BadRequest(f"{what} is {count}; it must be between 1 and the number of remaining arguments ({left})")
         self._next += count
         return self._words[self._next - count : self._next]
 
@@ -307,5 +307,5 @@ def parse_transaction(words: ArgumentReader) -> commands.Txn:
         )
         parts[section] = list(parse_each(location, words, parse, limits.COMMAND_OPERATIONS_MAX))
     if not parts.get(b"THEN") and not parts.get(b"ELSE"):
-        raise BadRequest("the transaction has no operation; THEN must have at least one")
+        raise BadRequest("the transaction has no operations; add at least one after THEN")
     return commands.txn(parts.get(b"IF", []), parts.get(b"THEN", []), parts.get(b"ELSE", []))

@@ -80,13 +80,13 @@ async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     if session.protocol < _PROTOCOL:
         raise BadRequest(f"watches require RESP{_PROTOCOL} push messages; send HELLO {_PROTOCOL} first")
     if not 1 <= len(id_) <= ID_BYTES_MAX:
-        raise BadRequest(f"the watch id has {len(id_)} bytes; it must have 1 to {ID_BYTES_MAX}")
+        raise BadRequest(f"the watch id must be 1 to {ID_BYTES_MAX} bytes long, not {len(id_)}")
     if id_ in session.watches:
         raise BadRequest(f"this connection already has a watch with the id {shown(id_)}")
     position = None
     if _FROM in options:
         if not options[_FROM]:
-            raise BadRequest("FROM is 0; it must be at least 1")
+            raise BadRequest("the FROM revision must be at least 1, not 0")
         position = options[_FROM] - 1
     plan = WatchSpec(
         grammar.parse_range(options) or Range(),

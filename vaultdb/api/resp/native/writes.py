@@ -70,7 +70,7 @@ _SINGLE_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
 
 def _plan_mput(arguments: Arguments) -> WritePlan:
     if len(arguments) % 2:
-        raise BadRequest("the last key has no value")
+        raise BadRequest("expected pairs of keys and values, but the last key has no value")
     return WritePlan(commands.put(zip(arguments[::2], arguments[1::2], strict=True)), _revision)
 
 
@@ -159,7 +159,7 @@ def _plan_delete_range(arguments: Arguments) -> WritePlan:
     options = grammar.parse_options(arguments, {**RANGE, b"LIMIT": grammar.integer})
     span = grammar.parse_range(options)
     if span is None:
-        raise BadRequest("no range is given; name PREFIX, KEY, or START and END, or an empty PREFIX for every key")
+        raise BadRequest("no range was specified; use PREFIX, KEY, or START and END (an empty PREFIX selects all keys)")
     command = commands.delete_range(*span, options.get(b"LIMIT", limits.COMMAND_OPERATIONS_MAX))
     return WritePlan(command, lambda result: [result.revision, result.keys, int(result.body)])
 

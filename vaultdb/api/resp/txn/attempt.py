@@ -125,7 +125,7 @@ class TxnAttempt:
 
 
 def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:
-    assert call.execute is not None, "scripts run in the script process"
+    assert call.execute is not None, "internal error: a script was run outside the script process"
     return reply_or_error(call.execute, buffer)
 
 

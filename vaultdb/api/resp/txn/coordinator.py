@@ -203,7 +203,7 @@ class TxnCoordinator:
             if str(refused).startswith(TRY_AGAIN):  # the client may retry with the same key
                 raise
             return await self._record_refusal(node, idempotency_key, encode(error_reply(refused), session.protocol))
-        assert replies is not None, "nothing was watched"
+        assert replies is not None, "internal error: a transaction without WATCH was aborted"
         return replies[0]
 
     async def _record_refusal(self, node: Node, idempotency_key: IdempotencyKey, reply: bytes) -> EncodedReply:

@@ -175,7 +175,7 @@ class OptimisticExecutor:
         """Continue after an attempt was executed: fail, fetch missing data, commit, or reply. `parts` are the results
         of the reads that fetched its keys.
         """
-        assert not isinstance(outcome, ExploredKeys), "rounds do not explore"
+        assert not isinstance(outcome, ExploredKeys), "internal error: a transaction returned keys instead of a result"
         if isinstance(outcome, JobRefused):
             attempt.callback(CommandError(outcome.reason))
         elif isinstance(outcome, MissingData):
