@@ -8,10 +8,12 @@ import random
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
 from tests.api.ranges import RangeNode, Watcher, events_of, settle, with_range_node
+from tests.runtime.test_slices import Work
 from tests.time_slices import most_per_iteration
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
@@ -24,7 +26,8 @@ from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime import slices
+from vaultdb.runtime.clock import NS_PER_S, NS_PER_US
 from vaultdb.wire import ipc
 
 ALL = Range()
@@ -397,6 +400,30 @@ async def test_the_fan_out_yields_to_other_tasks(node: RangeNode) -> None:
     assert await most_per_iteration(lambda: sum(bool(watcher.changes) for watcher in watchers), 500) <= 100
     for watcher in watchers:
         await watcher.close()
+
+
+@pytest.mark.parametrize("requests_us", [100, 1_000, 5_000])
+def test_the_fan_out_gets_a_fifth_of_a_busy_loop(monkeypatch: pytest.MonkeyPatch, requests_us: int) -> None:
+    """Catches: the fan-out paused in full although it had already waited for its time slices, so watches lagged."""
+    work, timers = Work(), {}
+    monkeypatch.setattr(slices, "clock", lambda: work.now_ns)
+    monkeypatch.setattr(watches, "monotonic_ns", lambda: work.now_ns)
+    count, cost_ns = 1_000, 250 * NS_PER_US
+
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        hub = node.gateway.watches
+        hub._is_busy = lambda: True
+        hub._loop = Mock(call_later=lambda delay_s, call: timers.update({work.now_ns + delay_s * NS_PER_S: call}))
+        hub.resume_later([Mock(resume=partial(work.step, "w", cost_ns)) for _ in range(count)])
+        while len(work.trace) < count:
+            work.step("", requests_us * NS_PER_US)
+            if timers and min(timers) <= work.now_ns:
+                timers.pop(min(timers))()
+            await asyncio.sleep(0)
+        assert count * cost_ns / work.now_ns == pytest.approx(0.2, abs=0.01)
+
+    run()
 
 
 def test_the_fan_out_does_not_pause_long_after_the_process_was_suspended(monkeypatch: pytest.MonkeyPatch) -> None:

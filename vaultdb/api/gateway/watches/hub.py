@@ -29,10 +29,10 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 BURST_NS = 3 * NS_PER_MS
 """The fan-out may run for this long without a pause, so that a few dozen watches never wait for one."""
 PAUSE_FACTOR = 4
-"""While other requests are in flight, the fan-out pauses after each burst, for this many times as long as it ran.
-This leaves CPU time for writes, and lets each watch send more changes at once.
+"""While other requests are in flight, the fan-out pauses for this many times as long as it ran, including its waits
+for time slices. This leaves CPU time for writes, and lets each watch send more changes at once.
 """
-PAUSE_MAX_S = 0.5
+PAUSE_MAX_NS = 500 * NS_PER_MS
 """The longest pause of the fan-out. It matters if a slice was very long, for example in a suspended process."""
 BEGIN_BACK = 1_000
 """The ring buffer of recent events starts at the position of the node's first watch, but at most this many revisions
@@ -76,7 +76,8 @@ class WatchHub:
         alternately with the watches that have new changes.
         """
         self._prefers_due = False
-        self._burst_ns = 0
+        self._resume_ns = 0
+        """The time until which the fan-out pauses. If it has passed, the difference shortens the next pause."""
         self._timers = ProgressTimers(loop, self._report_new_revisions)
         self._is_scheduled = False
 
@@ -191,13 +192,15 @@ class WatchHub:
         started_ns = monotonic_ns()
         while self._has_work and loop_slices.has_time():
             self._resume_next()
-        burst_ns, self._burst_ns = self._burst_ns + monotonic_ns() - started_ns, 0
+        now_ns = monotonic_ns()
+        earliest_ns = started_ns - BURST_NS * PAUSE_FACTOR
+        resume_ns = max(self._resume_ns, earliest_ns) + (now_ns - started_ns) * (1 + PAUSE_FACTOR)
+        self._resume_ns = min(resume_ns, now_ns + (PAUSE_MAX_NS if self._is_busy() else 0))
         if not self._has_work:
-            self._is_scheduled = False
-        elif burst_ns >= BURST_NS and self._is_busy():
-            self._loop.call_later(min(burst_ns / NS_PER_S * PAUSE_FACTOR, PAUSE_MAX_S), self._defer_fan_out)
+            self._is_scheduled, self._resume_ns = False, 0
+        elif self._resume_ns > now_ns:
+            self._loop.call_later((self._resume_ns - now_ns) / NS_PER_S, self._defer_fan_out)
         else:
-            self._burst_ns = min(burst_ns, BURST_NS)
             self._defer_fan_out()
 
     def _resume_next(self) -> None:
