@@ -12,11 +12,12 @@ import pytest
 
 from tests.certificates import made_certificates, security_in
 from tests.processes import PATIENCE_S
-from tests.time_slices import most_per_iteration
+from tests.time_slices import expire_after, most_per_iteration
 from vaultdb.net import tls_listener
 from vaultdb.net.certificates import ServerCertificates
 from vaultdb.net.tls import Trust
 from vaultdb.net.tls_listener import TlsListener
+from vaultdb.runtime import loop_slices
 
 
 @pytest.fixture
@@ -124,6 +125,31 @@ def test_a_burst_of_handshakes_is_spread_over_iterations(
         for client in clients:
             client.sendall(b"\x16\x03\x01")
         assert await most_per_iteration(lambda: factory.call_count, len(clients)) == 1
+        await server.shutdown()
+        for client in clients:
+            client.close()
+
+    asyncio.run(run())
+
+
+def test_a_burst_on_a_busy_node_does_not_evict_its_own_handshakes(
+    listener: socket.socket, certificates: ServerCertificates, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Catches: clients were accepted faster than their handshakes started, so each one evicted an earlier one."""
+    expire_after(monkeypatch, 1)
+    monkeypatch.setattr(tls_listener, "_WAITING_MAX", 16)
+    monkeypatch.setattr(tls_listener, "_QUEUED_MAX", 2)
+
+    async def run() -> None:
+        handshake = mock.AsyncMock(side_effect=lambda _, client, **__: client.close())
+        monkeypatch.setattr(asyncio.get_running_loop(), "connect_accepted_socket", handshake)
+        server = TlsListener(listener, certificates, Echo, lambda: b"")
+        clients = [socket.create_connection(listener.getsockname()) for _ in range(100)]
+        for client in clients:
+            client.sendall(b"\x16\x03\x01")
+        async with asyncio.timeout(PATIENCE_S):
+            while handshake.call_count < len(clients):
+                await loop_slices.checkpoint("other work")
         await server.shutdown()
         for client in clients:
             client.close()

@@ -23,6 +23,8 @@ _WAITING_MAX = 1024
 """The most connections that may be waiting for their first byte, including rejected connections that are still open.
 The same limit applies separately to handshakes in progress. At the limit, the oldest connection is closed.
 """
+_QUEUED_MAX = 64
+"""While this many handshakes wait for a time slice, new clients stay in the kernel's backlog."""
 _LINGER_S = 1
 """How long the input of a rejected client is discarded. Closing the connection at once would lose the reply."""
 _PAUSE_S = 1
@@ -55,6 +57,7 @@ class TlsListener:
         self._waiting: dict[socket.socket, asyncio.TimerHandle] = {}
         self._tasks: OrderedDict[asyncio.Task[None], None] = OrderedDict()
         """The handshakes in progress, oldest first."""
+        self._queued = 0
         listener.setblocking(False)
         self._is_open = True
         self._resume()
@@ -94,7 +97,7 @@ class TlsListener:
         self._loop.add_reader(client, callback, client)
 
     def _accept(self) -> None:
-        while True:
+        while self._queued < _QUEUED_MAX:
             try:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -132,11 +135,14 @@ class TlsListener:
             self._refuse(client)
 
     async def _handshake(self, client: socket.socket) -> None:
+        self._queued += 1
         try:
             await loop_slices.checkpoint("TLS handshake")
         except asyncio.CancelledError:
             client.close()
             raise
+        finally:
+            self._queued -= 1
         loop_slices.charge(_HANDSHAKE_NS)
         with contextlib.suppress(OSError, ConnectionError):  # the client disconnected, or failed verification
             await self._loop.connect_accepted_socket(

@@ -19,7 +19,7 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX, STEP_REQUESTS
+from vaultdb.api.http.server.connection import _NEVER, PIECE_BYTES, PIPELINED_MAX, STEP_REQUESTS
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
@@ -269,6 +269,23 @@ def test_a_pipeline_is_answered_in_time_slices(monkeypatch: pytest.MonkeyPatch) 
             pipeline.connections.begin_shutdown()  # The requests that have been received are still answered.
             assert await most_per_iteration(lambda: len(pipeline.client.statuses), 300) <= STEP_REQUESTS + 1
             assert pipeline.client.is_closed
+
+    asyncio.run(scenario())
+
+
+def test_requests_that_wait_to_be_parsed_are_part_of_the_pipeline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches: between two time slices, the client's deadline ran, and it was throttled as at a pipeline's end."""
+    expire_after(monkeypatch, 1)
+
+    async def scenario() -> None:
+        has_more = []
+        with MemoryConnection(lambda request: has_more.append(request.connection.is_pipelining) or OK) as pipeline:
+            pipeline.send(GET.ljust(64, b"\n") * 300)
+            while len(has_more) < 300:
+                assert pipeline.connection.deadline_ns == _NEVER
+                await asyncio.sleep(0)
+            assert has_more == [True] * 299 + [False]
+            assert pipeline.connection.deadline_ns != _NEVER
 
     asyncio.run(scenario())
 

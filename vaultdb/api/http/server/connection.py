@@ -214,7 +214,7 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def is_pipelining(self) -> bool:
-        return len(self._requests) > 1
+        return len(self._requests) > 1 or bool(self._unparsed)
 
     def receive(self, request: HttpRequest, body_limit: int) -> None:
         if not self._requests or self._requests[0] is not request:
@@ -421,8 +421,8 @@ class HttpConnection(asyncio.Protocol):
             (self.transport.pause_reading if is_ahead else self.transport.resume_reading)()
         if self._writable is not None:
             return  # `pause_writing` has set the deadline
-        if first is not None and first.is_complete:
-            self.deadline_ns = _NEVER
+        if self._unparsed or (first is not None and first.is_complete):
+            self.deadline_ns = _NEVER  # the client is waiting for the server
         elif not self._in_message and not self._shared.is_stopping:
             self.deadline_ns = self._shared.idle_until_ns
         elif not self._has_arrival_deadline:
