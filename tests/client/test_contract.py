@@ -222,7 +222,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
         ("put", ["k", b""], {"lease": 7}, "lease must be the result"),
         ("put", ["k", b""], {"if_revision": -1}, "0 if the key must not exist"),
         ("put_many", [["k"]], {}, "takes a dictionary"),
-        ("increment", ["k", 1.5], {}, "integers or Decimals, not 1.5"),
+        ("increment", ["k", 1.5], {}, "integers or Decimals; got by=1.5"),
         ("increment", ["k"], {"min": [0]}, "integers"),
         ("get_many", ["keys"], {}, "not a single str"),
         ("delete_range", [], {}, "everything=True"),

@@ -214,7 +214,7 @@ def test_endless_conflicts_end_at_the_timeout(any_client: Any) -> None:
         other.increment("n")
         clock_ns[0] += 14 * 10**9
 
-    with second_client(any_client) as other, pytest.raises(errors.Conflict, match="all 2 attempts"):
+    with second_client(any_client) as other, pytest.raises(errors.Conflict, match=r"attempts: 2\)"):
         transact(any_client, function)
     assert any_client.get("copy") is None
 

@@ -989,8 +989,8 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
         (("restore", "/etc", "--bump-revisions", "many"), 2, "not a valid integer"),
         (("restore", "/etc", "--node", "node9"), 1, "there is no node 'node9'"),
         (("rebuild",), 2, "Missing argument 'NODE'"),
-        (("rebuild", "node9"), 1, "no node answers"),
-        (("rebuild", "../../etc"), 1, "no node answers"),
+        (("rebuild", "node9"), 1, "no node is responding"),
+        (("rebuild", "../../etc"), 1, "no node is responding"),
     ],
 )
 def test_invalid_commands_report_a_one_line_error(

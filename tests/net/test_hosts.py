@@ -98,7 +98,7 @@ def test_a_non_local_address_is_skipped_if_there_is_another() -> None:
 @pytest.mark.parametrize("host", ["vault0..internal", "a" * 64])
 def test_a_malformed_host_name_raises_an_os_error(host: str) -> None:
     """Python's codec for host names raises its own errors, which callers do not expect, so they become `OSError`."""
-    with pytest.raises(OSError, match="not a host name"):
+    with pytest.raises(OSError, match="invalid host name"):
         hosts.listen(host, 1, backlog=1)
 
 

@@ -22,7 +22,7 @@ def test_wait_returns_once_the_mirror_has_the_write(client: Client[str]) -> None
             assert mirror["in/a"] == str(number)
         mirror.wait(revision := client.put("out", ""))
         assert mirror.revision == revision
-        with pytest.raises(TooStale, match=f"has not reached {revision + 1}"):
+        with pytest.raises(TooStale, match=f"did not reach revision {revision + 1}"):
             mirror.wait(revision + 1, timeout_s=0.01)
     mirror.wait(revision)
     with pytest.raises(Lost, match="closed"):

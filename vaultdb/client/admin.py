@@ -198,7 +198,7 @@ class ClusterAdmin:
             raise NotReached(f"{node.address} did not start a backup: {error.__cause__ or error}") from error
         if stream.length is None:
             stream.close()
-            raise NotReached(f"{node.address} did not start a backup: the response has no Content-Length")
+            raise NotReached(f"{node.address} did not start a backup: its response has no Content-Length header")
         return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
@@ -223,7 +223,9 @@ class ClusterAdmin:
             address, _, why = str(failure).partition(" ")
             by_reason.setdefault(why, []).append(address)
         reasons = "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
-        raise Unavailable(f"no node answers: {reasons}; check the addresses, and that the nodes are running")
+        raise Unavailable(
+            f"no node is responding: {reasons}; check that the nodes are running and the addresses are correct"
+        )
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
         """Send a request to one node. Raises NotReached if it is safe to try another node instead."""
@@ -238,9 +240,13 @@ class ClusterAdmin:
             raise unanswered(f"{node.address} did not answer: {error.__cause__ or error}") from error
         document = response.document()
         if document is None:
-            raise unanswered(f"{node.address} did not answer: HTTP status {response.status} without a JSON object")
+            raise unanswered(
+                f"{node.address} sent a response that is not a JSON object (HTTP status {response.status})"
+            )
         if 300 <= response.status < 500 and "outcome" not in document:
-            raise NotReached(f"{node.address} is not a VaultDB node: HTTP status {response.status}")
+            raise NotReached(
+                f"{node.address} responded with HTTP status {response.status}, and does not appear to be a VaultDB node"
+            )
         if response.status not in (200, 201):
             raise response.error()
         return document

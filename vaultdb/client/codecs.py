@@ -73,8 +73,8 @@ def _encode_decimal(value: Decimal) -> bytes:
 def _decode_decimal(value: bytes) -> Decimal:
     number = decimals.parse(value)
     if number is None:
-        limit = f"up to {decimals.BYTES_MAX} characters, with up to four digits in the exponent"
-        raise ValueError(f"{value[:60]!r} is not a decimal number of {limit}")
+        limit = f"{decimals.BYTES_MAX} characters, 4 digits in the exponent"
+        raise ValueError(f"{value[:60]!r} is not a decimal number, or exceeds the limits ({limit})")
     return number
 
 

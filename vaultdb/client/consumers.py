@@ -287,9 +287,7 @@ class BaseConsumer(Generic[V]):
             return Outcome(True, outcome.results[:-1], outcome.revision)
         lock, stored = outcome.results
         if lock.revision != self._lock.token:
-            raise Lost(
-                f"{self} is no longer active in this process, because it has lost its lock; nothing was committed"
-            )
+            raise Lost(f"{self} has lost its lock and is no longer active; nothing was committed")
         if stored.revision != self._stored_revision:
             raise Lost(f"another client has changed the position of {self}; nothing was committed")
         return Outcome(False, [], outcome.revision)
@@ -302,8 +300,7 @@ class BaseConsumer(Generic[V]):
             )
         if not self._stored_revision or not self._lock.is_held:
             raise Lost(
-                f"{self} is no longer active in this process, because it does not hold its lock; call consume again to"
-                " resume"
+                f"{self} is no longer active, because its lock was released or lost; call consume() again to resume"
             )
         if self._reader.cluster.is_replaced:
             raise Lost(
@@ -461,14 +458,15 @@ def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) ->
     prefix = prefix_of(prefix)
     bounds = [] if through is None else [_number_in(prefix, through)]
     if force and not bounds:
-        raise BadRequest("a forced trim needs `through`, the number of the last entry to delete")
+        raise BadRequest("the `force` option also requires `through`, the number of the last entry to delete")
     last, _ = yield from calls.last_number(prefix)
     if not force:
         try:
             _, rows = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
         except Forbidden as error:
             raise Forbidden(
-                f"cannot trim the tape, because this token may not read the consumer positions under {_POSITIONS}"
+                "cannot trim the tape, because this token lacks permission to read the consumer positions (the keys "
+                f"under {_POSITIONS})"
             ) from error
         positions = [_checked_position(key, value) for key, value, _ in rows if key.split("/", 2)[2:] == [prefix]]
         if not positions:

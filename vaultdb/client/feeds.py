@@ -133,7 +133,7 @@ class BaseFeed(Generic[V]):
         if self._settled < puts:
             self._check()
             reason = self._failure or "the cluster has not confirmed them"
-            raise Undecided(f"the values of the feed were not committed within {timeout_s} s: {reason}")
+            raise Undecided(f"the feed's pending writes were not committed within {timeout_s} s: {reason}")
         return self._revision
 
     def _wake_flushes(self) -> None:

@@ -149,7 +149,7 @@ def acquire_lock(
     """
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
-        raise BadRequest(f"the owner of {key} must be a str, not {owner!r}")
+        raise BadRequest(f"the owner of the lock {name!r} must be a str, not {owner!r}")
     wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
     while True:
         answer = yield from wait.calls().read(Get(key))

@@ -273,8 +273,8 @@ class MirrorState(Generic[V]):
         """
         if isinstance(revision, bool):
             raise BadRequest(
-                f"expected a revision, not {revision}; delete() returns a bool, so to wait for a deletion, delete the"
-                " key in a transaction and pass `txn(…).revision`"
+                f"expected a revision number, not {revision}; to wait for a deletion, delete the key with txn(), "
+                "because delete() does not return a revision"
             )
         revision = integer_of("revision must be the integer that a write returned", revision, least=0)
         if timeout_s is None:
@@ -295,7 +295,7 @@ class MirrorState(Generic[V]):
             if self._is_ended:
                 raise self.error or Lost(f"the mirror was closed before it reached revision {revision}")
             raise TooStale(
-                f"the mirror is at revision {self.revision}, and has not reached {revision} in {timeout_s} s"
+                f"the mirror did not reach revision {revision} within {timeout_s} s; it is at revision {self.revision}"
             )
 
     def _wake_waiters(self) -> None:

@@ -150,7 +150,9 @@ class NodeHttpClient(BaseNodeHttpClient):
         finally:
             self.close()  # the socket stays open until the stream is closed too
         if response.document() is None:
-            raise BadResponse(f"{self.address} is not a VaultDB node: HTTP status {response.status}")
+            raise BadResponse(
+                f"{self.address} responded with HTTP status {response.status}, and does not appear to be a VaultDB node"
+            )
         raise response.error()
 
     def close(self) -> None:

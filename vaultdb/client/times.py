@@ -21,7 +21,7 @@ def resolved(moment: int | datetime | time | str) -> int | datetime:
         if not moment.strip().isdecimal():  # Digits could be a revision, a date or a time of day.
             with contextlib.suppress(ValueError):
                 return utc_of(parse_time(moment.strip(), datetime.now(UTC)))
-        raise BadRequest(f"{moment!r} is not a time; specify a time such as {EXAMPLES}, or pass a revision as an int")
+        raise BadRequest(f"invalid time {moment!r}; specify a time such as {EXAMPLES}, or pass a revision as an int")
     if isinstance(moment, time):
         moment = datetime.combine(datetime.now(moment.tzinfo), moment)
     if not isinstance(moment, datetime):
@@ -29,7 +29,7 @@ def resolved(moment: int | datetime | time | str) -> int | datetime:
     try:  # A subclass, such as the Timestamp of pandas, may have different rules for time zones.
         plain = datetime.combine(moment.date(), moment.timetz())
     except ValueError as error:
-        raise BadRequest(f"{moment!r} is not a time") from error
+        raise BadRequest(f"{moment!r} is not a valid date and time") from error
     return utc_of(plain, trusts_fold=plain.tzinfo is not None)
 
 

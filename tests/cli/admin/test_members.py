@@ -64,7 +64,7 @@ def test_the_log_level_is_set_at_each_node(run: Run) -> None:
     assert (done.exit_code, done.stdout) == (0, "node1 now logs at level debug (configured: info).\n")
     partly = run("log-level", "debug")
     assert (partly.exit_code, partly.stdout) == (1, done.stdout)
-    assert "node0: no node answers: 127.0.0.1:" in partly.stderr
+    assert "node0: no node is responding: 127.0.0.1:" in partly.stderr
     assert run("log-level", "loud").exit_code == 2
 
 
@@ -159,7 +159,7 @@ def test_a_missing_cluster_reports_a_one_line_error(
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
     refused = CliRunner().invoke(cli, command.split(), obj=setting)
     assert refused.exit_code == 1
-    assert refused.stderr.startswith("Error: no node answers: 127.0.0.1:")
+    assert refused.stderr.startswith("Error: no node is responding: 127.0.0.1:")
     assert refused.stderr.count("\n") == 1
 
 

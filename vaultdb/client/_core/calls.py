@@ -84,7 +84,7 @@ class ClientCalls(Generic[V]):
                 codec.decode(encoded)
             except Exception as error:
                 raise BadRequest(
-                    f"the {codec.name} codec would not be able to decode this value after storing it: {error}"
+                    f"cannot store this value, because the {codec.name} codec failed to decode its own output: {error}"
                 ) from error
         return encoded
 
@@ -331,7 +331,8 @@ def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
         for bound in (start, end):
             if bound and not bound.startswith(prefix):
                 raise BadRequest(
-                    f"{bound!r} does not begin with the prefix {prefix!r}; start and end must include the prefix"
+                    f"the range boundary {bound!r} does not begin with the prefix {prefix!r}; specify the start and the"
+                    " end as full keys, including the prefix"
                 )
         start, end = start or prefix, end or _end_of_prefix(prefix)
     if start or end:

@@ -198,7 +198,7 @@ def scheme_of(nodes: str | Sequence[str]) -> str:
     if len(found) > 1:
         raise ConfigInvalid(
             "the client's node addresses",
-            [f"{' and '.join(sorted(found))} cannot be mixed; use the same scheme for all addresses"],
+            [f"the URL schemes {' and '.join(sorted(found))} cannot be mixed; use the same one for all addresses"],
         )
     return next(iter(found), "")
 

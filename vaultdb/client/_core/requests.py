@@ -213,8 +213,8 @@ class Comparison(NamedTuple):
 
     def __bool__(self) -> bool:
         raise BadRequest(
-            "a comparison is evaluated by the server, so it cannot be used with `and`, `or` or `if`; pass each one to"
-            " txn as a separate argument"
+            "a Key comparison cannot be used with Python's `and`, `or` or `if`, because the server evaluates it; pass "
+            "each comparison to txn() as a separate argument"
         )
 
 
@@ -456,14 +456,17 @@ def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
         )
     except TypeError as error:
         raise BadRequest(
-            f"`by`, `min` and `max` must be integers or Decimals, not {by!r}, {min!r} and {max!r}"
+            f"an increment and its limits must be integers or Decimals; got by={by!r}, min={min!r}, max={max!r}"
         ) from error
 
 
 def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:
     number = given if isinstance(given, Decimal) else Decimal(index(given))
     if decimals.fixed_point(number) is None:
-        raise BadRequest(f"{number!s:.60} is not a finite number of at most {decimals.BYTES_MAX} characters")
+        raise BadRequest(
+            f"cannot use {number!s:.60} in an increment: the number must be finite, and at most {decimals.BYTES_MAX} "
+            "characters long when written out in full"
+        )
     return number
 
 

@@ -48,8 +48,8 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
         return None
     if len(target.steps()) > 1:
         raise TooLarge(
-            f"cannot revert {len(target._stored)} keys at once, because that exceeds the limits of one atomic write;"
-            " choose a longer prefix, or revert each of the preview's `steps()`"
+            f"reverting {len(target._stored)} keys would exceed the size limit of a transaction; use a narrower prefix,"
+            " or call revert() on each item of preview.steps()"
         )
     compare = [Key(one.key).revision == one.after.revision for one in target._stored]
     outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
@@ -73,7 +73,7 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
     for one in found:
         key_of(one.key)  # A key that is not UTF-8 cannot be written.
         if one.before is None:
-            raise Compacted(f"cannot revert {one.key!r}, because its history for that revision is no longer kept")
+            raise Compacted(f"cannot revert {one.key!r}, because its value at the requested revision is no longer kept")
         if one.bound:
             raise Conflict(
                 f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix that"

@@ -179,7 +179,7 @@ class TapeReader:
         last, revision = yield from calls.last_number(self._prefix)
         if last < self._received:
             raise Conflict(
-                f"the position {self._received} is beyond the end of the tape {self._prefix!r}, whose last entry is "
+                f"position {self._received} is beyond the end of the tape {self._prefix!r}; the last entry is number "
                 f"{last}"
             )
         if last > self._received:

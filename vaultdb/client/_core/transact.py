@@ -163,9 +163,9 @@ class TransactCall:
                     pause_s = self._backoff_s(runs, shortest_s) if self._revision is None else 0.0
                 if self._left_s() - pause_s <= reserve_s:
                     raise Conflict(
-                        f"the transaction conflicted with other writes in all {runs} attempts within its timeout of"
-                        f" {self._timeout_s:g} s, and wrote nothing; avoid reading keys that change often, or increase"
-                        " the timeout"
+                        f"the transaction timed out after {self._timeout_s:g} s because of conflicts with other writes "
+                        f"(attempts: {runs}); nothing was written. Avoid reading keys that change often, or increase "
+                        "the timeout"
                     )
                 if pause_s:
                     yield SleepStep(pause_s)

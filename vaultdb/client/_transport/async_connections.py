@@ -192,7 +192,7 @@ class AsyncConnection(asyncio.Protocol):
             self._transport.pause_reading()  # backpressure: the node waits too, and drops no events
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._fail_all(f"the connection to {self._port.node.name} broke{f': {exc}' if exc else ''}", exc)
+        self._fail_all(f"lost the connection to {self._port.node.name}{f': {exc}' if exc else ''}", exc)
 
     def _fail_all(self, message: str, cause: BaseException | None) -> None:
         if not self._lost_reason:

@@ -106,7 +106,7 @@ class BlockingConnection:
         except TimeoutError as error:
             raise ReadTimeout(f"{self._name} did not respond in time") from error
         except OSError as error:
-            raise Unknown(f"the connection to {self._name} broke: {error.strerror or error}") from error
+            raise Unknown(f"lost the connection to {self._name}: {error.strerror or error}") from error
         if not data:
             raise Unknown(f"{self._name} closed the connection")
         self.received_bytes += len(data)

@@ -33,5 +33,7 @@ def connect(host: str) -> socket.socket | None:
     if not host.endswith(DOMAIN):
         return None
     if host not in nodes:
-        raise ConnectionRefusedError(errno.ECONNREFUSED, "this in-memory node is closed, or is in another process")
+        raise ConnectionRefusedError(
+            errno.ECONNREFUSED, "this in-memory node has been closed, or was created in another process"
+        )
     return nodes[host]()

@@ -214,7 +214,8 @@ class NativeWire:
         port = self._port
         if cluster != port.cluster.encode():
             raise NotNative(
-                f"port {port.number} of {port.node.host} does not belong to the same cluster as {port.node.name}"
+                f"the server at {port.node.host}, port {port.number}, does not belong to the same cluster as "
+                f"{port.node.name}"
             )
         return True
 
