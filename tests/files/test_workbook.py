@@ -105,7 +105,7 @@ def test_a_cell_without_a_value_is_reported_by_its_address(path: Path) -> None:
 @pytest.mark.parametrize("merged", ["B1:C1", "B2:B3", "A2:A3"])
 def test_merged_cells_in_the_table_are_refused(path: Path, merged: str) -> None:
     save(path, ["symbol", "bid", "ask"], ["SAP", 1, 2], ["BMW", 3, 4], merged=merged)
-    with pytest.raises(UnreadableFile, match=f"{merged} are merged cells"):
+    with pytest.raises(UnreadableFile, match=f"the cells {merged} are merged"):
         read(path, header=True, columns=("symbol", "bid", "ask") if merged != "B1:C1" else ())
     if merged == "B2:B3":
         assert pairs(read(path, header=True, values=("ask",))) == {"SAP": "2", "BMW": "4"}
@@ -126,7 +126,7 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
         sheet.append([name, 1])
     sheet.sheet_state = "hidden"
     book.save(path)
-    with pytest.raises(UnreadableFile, match="the workbook has the sheets Prices, Limits; choose one with --sheet"):
+    with pytest.raises(UnreadableFile, match=r"has several sheets \(Prices, Limits\); choose one with --sheet"):
         read(path)
     assert pairs(read(path, sheet="limits")) == {"Limits": "1"}
     assert pairs(read(path, sheet="Hidden")) == {"Hidden": "1"}

@@ -261,7 +261,7 @@ def test_a_leader_is_rebuilt_by_force_only(config: Config, cluster: Members, mon
     cluster.leader = 2
     cluster.rows[2]["connected"] = True
     runs_here(monkeypatch, cluster.rows[2])
-    with pytest.raises(Unavailable, match="node2 is the leader, so its disk appears to work"):
+    with pytest.raises(Unavailable, match="node2 is the leader and appears to be healthy"):
         run(config, cluster)
     assert cluster.admin_requests == []
     assert config.node(2).log_dir.exists()
@@ -556,7 +556,7 @@ def test_a_failed_deletion_reports_a_one_line_error(
 
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "rmtree", refuse)
-        with pytest.raises(IoFailed, match=r"node2 is rebuilt, but .* cannot be deleted: Permission denied"):
+        with pytest.raises(IoFailed, match=r"node2 was rebuilt, but .* could not be deleted: Permission denied"):
             run(config, cluster, discard=True)
 
 

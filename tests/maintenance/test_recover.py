@@ -164,7 +164,7 @@ def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
         source = leave(config, node, LOG, applied=60)
     refused = recover(config, source, "--yes")
     assert refused.exit_code == 1
-    assert "3 of the 5 voters are left, which is a majority. Start them" in refused.output
+    assert "3 of the 5 voters still have their data, which is a majority. Start them" in refused.output
 
 
 def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> None:
@@ -287,7 +287,7 @@ def test_a_cluster_that_works_is_not_recovered(
 ) -> None:
     """The node that answers is not even ready, but it has a leader."""
     running.status.update(leader={"id": "node1"}, leader_id=1)
-    assert "node4 has a leader, so the cluster still works" in refusal(config)
+    assert "node4 reports that the cluster still has a leader" in refusal(config)
     running.status["consensus"]["membership"]["cluster_id"] = "cd" * 16
     with monkeypatch.context() as remote:
         remote.setattr(discovery, "may_run_elsewhere", lambda _config: True)
@@ -306,9 +306,9 @@ def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, r
 
 def test_an_incomplete_status_stops_the_recovery_unless_the_node_is_empty(config: Config, running: FakeNode) -> None:
     del running.status["consensus"]["last_term"]
-    assert "its release does not report the term of its last entry" in refusal(config)
+    assert "does not report the Raft term of its last log entry" in refusal(config)
     running.status["consensus"] = None
-    assert "its consensus process is not responding" in refusal(config)
+    assert "consensus process is not responding" in refusal(config)
     running.problem = 503, {"detail": "no leader", "awaits_cluster": True}
     assert recover(config, config.node(3).data_dir).exit_code == 0
 
@@ -345,7 +345,7 @@ def test_a_cluster_that_returns_during_the_prompt_is_not_recovered(
     config: Config, running: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("vaultdb.cli.admin.recover._confirm", lambda *_, **__: running.status.update(leader_id=1))
-    assert "the cluster still works" in recover(config, config.node(3).data_dir).output
+    assert "the cluster still has a leader" in recover(config, config.node(3).data_dir).output
     assert old_directories(config) == []
 
 
@@ -365,7 +365,7 @@ def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
     with ArchivedCluster.writing(tmp_path / "archive") as cluster:
         cluster.write(*[put([(b"k", b"v")])] * 9)
     archive = ("--set", f"backup.archive={tmp_path / 'archive'}")
-    assert "the archive has 7 later revisions" in refusal(config, *archive, "--bump-revisions", "5")
+    assert "the archive has 7 revisions after" in refusal(config, *archive, "--bump-revisions", "5")
     monkeypatch.setattr(lineage, "open_store", deny)
     done = recover(config, source, *archive)
     assert done.exit_code == 0, done.output

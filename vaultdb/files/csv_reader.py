@@ -64,7 +64,7 @@ def _rows_of_sheet(
     for name, (left, _, right, bottom) in sheet.merged:
         if bottom > layout.skip and any(left <= number + 1 <= right for number in used):
             raise UnreadableFile(
-                f"{name} are merged cells, so only the first of them has a value; unmerge them, or choose other columns"
+                f"the cells {name} are merged, so only the first has a value; unmerge them, or choose other columns"
                 " with --value"
             )
 

@@ -99,7 +99,7 @@ class CsvWriter:
         cells = [jsonlines.text_of(found[name]) if name in found else "" for name in self._fields]
         if not self._is_one_way and (len(cells) == 1 or jsonlines.object_of(self._fields, cells) != text):
             raise UnreadableFile(
-                f"the value of {shown(key)} would change if the file were imported again, because CSV columns are all"
-                " text; export as JSON Lines, or use --one-way to export it anyway"
+                f"the value of {shown(key)} cannot be stored exactly in these CSV columns, so it would change if"
+                " imported again; export as JSON Lines, or use --one-way to export it anyway"
             )
         return cells

@@ -123,8 +123,8 @@ def _fallback(text: bytes, at: int) -> TextEncoding:
         (one for one in words if _IMPLAUSIBLE_WORD.search(one)), word if foreign > max(2, len(letters) / 2) else None
     ):
         raise UnreadableFile(
-            f"the text is not UTF-8, and decoding it as {FALLBACK} produces unlikely words such as {odd[:30]!r};"
-            " specify its encoding with --encoding, such as cp1250, cp1251, gbk or shift_jis"
+            f"the text is not UTF-8, and looks garbled when read as {FALLBACK} ({odd[:30]!r}); specify its encoding"
+            " with --encoding, such as cp1250, cp1251, gbk or shift_jis"
         )
     return TextEncoding(FALLBACK, word)
 

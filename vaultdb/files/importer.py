@@ -134,6 +134,8 @@ def write(
         journal.save(journal.written + len(group))
         advance(len(group))
     if fingerprint.text() != checked.fingerprint:
-        raise UnreadableFile("the file changed during the import, so parts of the old and the new version were written")
+        raise UnreadableFile(
+            "the file changed during the import, so the imported keys may be a mix of old and new data"
+        )
     journal.save(journal.written, is_done=True)
     return revision

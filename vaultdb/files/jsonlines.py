@@ -83,7 +83,7 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
         elif between := rest.strip("[], \t"):
             yield number, between
     if arrays or depth:
-        raise UnreadableFile(f"the JSON document is incomplete: it ends in line {number}, before its last bracket")
+        raise UnreadableFile(f"the JSON document is incomplete: it ends on line {number} without a closing bracket")
 
 
 def read(
@@ -132,11 +132,11 @@ def fields_of(line: str) -> dict[str, str]:
     fields: dict[str, str] = {}
     at = _after_space(line, 0)
     if line[at : at + 1] != "{":
-        raise json.JSONDecodeError("an object must start with {", line, at)
+        raise json.JSONDecodeError("a JSON object must start with '{'", line, at)
     at = _after_space(line, at + 1)
     while line[at : at + 1] != "}" or fields:
         if line[at : at + 1] != '"':
-            raise json.JSONDecodeError("expected a name in double quotes", line, at)
+            raise json.JSONDecodeError("expected a field name in double quotes", line, at)
         name, at = scanstring(line, at + 1, True)
         at = _after_space(line, at)
         if line[at : at + 1] != ":":
@@ -151,9 +151,9 @@ def fields_of(line: str) -> dict[str, str]:
             break
         at = _after_space(line, at + 1)
     if line[at : at + 1] != "}":
-        raise json.JSONDecodeError("the object is incomplete", line, at)
+        raise json.JSONDecodeError("expected ',' or '}' after the field value", line, at)
     if line[at + 1 :].strip():
-        raise json.JSONDecodeError("there is more text after the object", line, at + 1)
+        raise json.JSONDecodeError("unexpected text after the JSON object", line, at + 1)
     return fields
 
 

@@ -28,7 +28,9 @@ def primaries(client: RedisClient) -> list[RedisAddress]:
         return [client.address]
     covered = sum(last - first + 1 for first, last, *_ in slots)
     if covered < _SLOTS:
-        raise Unavailable(f"only {covered:,} of the {_SLOTS:,} slots of this Redis Cluster are served; repair it first")
+        raise Unavailable(
+            f"the Redis Cluster serves only {covered:,} of its {_SLOTS:,} hash slots; repair it before importing"
+        )
     return sorted(set(_addresses(client.address, slots)))
 
 

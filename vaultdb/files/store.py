@@ -142,8 +142,8 @@ class TransferStore:
         except (Unknown, OSError, http.client.HTTPException, ValueError) as error:
             if isinstance(error, Unknown) and error.is_answer:
                 raise
-            raise Unavailable(f"{node.address} did not return the whole range: {error}") from error
-        raise Unavailable(f"{node.address} closed the connection in the middle of the range")
+            raise Unavailable(f"could not read all the requested keys from {node.address}: {error}") from error
+        raise Unavailable(f"{node.address} closed the connection before sending all the requested keys")
 
     @staticmethod
     def _rows(address: str, lines: Iterator[dict[str, Any]]) -> Iterator[tuple[str, bytes]]:

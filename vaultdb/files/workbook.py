@@ -79,7 +79,7 @@ def find_sheet(path: Path, wanted: str | None) -> WorkbookSheet:
     filled = [sheet for sheet in visible if any(any(row) for _, row in sheet.rows())]
     if len(filled) > 1:
         names = ", ".join(sheet.name for sheet in filled)
-        raise UnreadableFile(f"the workbook has the sheets {names}; choose one with --sheet")
+        raise UnreadableFile(f"the workbook has several sheets ({names}); choose one with --sheet")
     if not filled:
         raise UnreadableFile("the workbook has no visible sheet that contains data")
     return filled[0]

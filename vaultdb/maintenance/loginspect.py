@@ -198,7 +198,7 @@ def end_of(path: Path) -> LogEnd:
             end, found = _end_in(segment, segment.header)
             if segment.ending(end).state is not SegmentState.DAMAGED:
                 return found
-        raise CorruptData(f"{file} is damaged in data that had been synced to disk")
+        raise CorruptData(f"the log segment {file} is damaged: data that was already synced to disk cannot be read")
     raise NotFound(f"{path} contains no log: its first segment was never completely written")
 
 

@@ -394,7 +394,7 @@ class Rebuild:
             self._lock_path.unlink()
         except OSError as error:
             raise IoFailed(
-                f"{self._name} is rebuilt, but {error.filename or aside} cannot be deleted: {error.strerror}"
+                f"{self._name} was rebuilt, but {error.filename or aside} could not be deleted: {error.strerror}"
             ) from error
 
     # Helpers.
@@ -452,8 +452,7 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
         )
     if document["leader"] == row["id"] and not force:
         raise Unavailable(
-            f"{name} is the leader, so its disk appears to work; use --force to transfer leadership and rebuild it"
-            " anyway"
+            f"{name} is the leader and appears to be healthy; use --force to transfer leadership and rebuild it anyway"
         )
 
 

@@ -258,7 +258,8 @@ def _bump_revision(
         position = engine.position()
         if position != (manifest.index, manifest.revision, manifest.clock_ms):
             raise CorruptData(
-                f"the backup is damaged: its database is at {position}, which does not match its manifest"
+                f"the backup is damaged: its database (log index {position.applied_index}, revision"
+                f" {position.revision}) does not match its manifest; restore another backup"
             )
         tokens = restored_tokens.plan(engine, keep_tokens=keep_tokens)
         bumped = position._replace(revision=position.revision + revisions_bump)

@@ -96,21 +96,23 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
         return None
     name, consensus = probed.node.name, probed.answer.get("consensus")
     if not consensus:
-        raise _cannot_compare(probed, "its consensus process is not responding")
+        raise _cannot_compare(probed, "the node's consensus process is not responding")
     if probed.cluster_id is None:
         return None
     if probed.serves or probed.answer.get("leader_id") is not None:
         if probed.cluster_id == mine.cluster_id:
             raise Unavailable(
-                f"{name} has a leader, so the cluster still works and must not be recovered. To repair a damaged node,"
-                " use `rebuild`"
+                f"{name} reports that the cluster still has a leader, so recovery is not needed. To repair a damaged"
+                " node, use `vaultdb rebuild`"
             )
         raise Unavailable(
             f"cannot recover, because {name} is running in another cluster with the same name. Add this node to that"
             " cluster without its old data. If that cluster lacks data that you need, stop all its nodes and try again"
         )
     if "last_term" not in consensus:
-        raise _cannot_compare(probed, "its release does not report the term of its last entry")
+        raise _cannot_compare(
+            probed, "the node runs an older release that does not report the Raft term of its last log entry"
+        )
     position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
     node = probed.answer.get("id", probed.node.id)
     return Survivor(f"{name} (running)", replace(mine, node=node, cluster_id=probed.cluster_id, **position))
@@ -164,6 +166,7 @@ def _check_minority(mine: LogEnd, others: Sequence[Survivor]) -> None:
     left = mine.voters & {mine.node, *(other.end.node for other in others)}
     if len(left) > len(mine.voters) // 2:
         raise Unavailable(
-            f"recovery is not needed: {len(left)} of the {len(mine.voters)} voters are left, which is a majority."
-            " Start them, and no writes will be lost. If some of their data is unusable, move it out of the way first"
+            f"recovery is not needed: {len(left)} of the {len(mine.voters)} voters still have their data, which is a"
+            " majority. Start them, and no writes will be lost. If a node's data is unusable, move it aside and try"
+            " again"
         )

@@ -41,7 +41,8 @@ def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], No
     found = inspection.inspect(directory, on_keys)
     if found.position != (manifest.index, manifest.revision, manifest.clock_ms):
         raise CorruptData(
-            f"the backup {directory} is damaged: its database is at {found.position}, which does not match its manifest"
+            f"the backup {directory} is damaged: its database (log index {found.position.applied_index}, revision"
+            f" {found.position.revision}) does not match its manifest"
         )
     return found
 
@@ -60,7 +61,8 @@ def check_history(name: str, found: DatabaseSummary) -> None:
     """Raise CorruptData if the backup called `name` lacks part of its retained history. Its keys can be restored."""
     if found.missing_retained:
         raise CorruptData(
-            f"{name} is missing {found.missing_retained:,} of the history records that its retention rules require"
+            f"{name} is missing {found.missing_retained:,} of the history records that should have been retained; the"
+            " current values can still be restored"
         )
 
 

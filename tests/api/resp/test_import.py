@@ -143,7 +143,7 @@ def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.
         assert "--cursor 7 is not valid" in node.launch("import-redis", url, "--cursor", "7", is_checked=False).stderr
         redis.Redis(port=ports[0]).cluster("DELSLOTS", 0)
         done = node.launch("import-redis", f"redis://127.0.0.1:{ports[0]}", is_checked=False)
-    assert "only 16,383 of the 16,384 slots of this Redis Cluster are served" in done.stderr
+    assert "the Redis Cluster serves only 16,383 of its 16,384 hash slots" in done.stderr
 
 
 def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:

@@ -81,7 +81,7 @@ def test_machines_that_replay_the_same_moment_form_one_cluster(original: Path, c
 
 def test_no_revision_of_the_archive_is_used_again(original: Path, config: Config) -> None:  # noqa: F811
     done = command(config, "restore", str(original), "--at", "2", "--bump-revisions", "6")
-    assert (done.exit_code, "has 6 later revisions" in done.output) == (1, True)
+    assert (done.exit_code, "has 6 revisions after" in done.output) == (1, True)
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,7 @@ def test_a_start_on_empty_disks_is_not_restored_by_default(archive, first, confi
 def test_an_empty_start_is_recognized_even_if_it_has_more_revisions(archive: Path, first: ArchivedCluster) -> None:
     with ArchivedCluster.writing(archive, 0, revision=50, cluster_id="new") as new:  # its log time is the time of day
         pass
-    with pytest.raises(BadRequest, match="does not continue"):
+    with pytest.raises(BadRequest, match="have different histories"):
         lineage.check_continues(new.timeline, [first.timeline])
 
 

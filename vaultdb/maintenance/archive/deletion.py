@@ -23,7 +23,7 @@ def deletable_timeline(store: Store, name: str) -> Timeline:
     """Return the timeline called `name`. Raises NotFound, or BadRequest if a cluster may depend on it."""
     found = {timeline.name: timeline for timeline in reader.timelines(store)}
     if (timeline := found.get(name)) is None:
-        raise NotFound(f"{store.location} has no timeline {name}; it has {', '.join(found) or 'none'}")
+        raise NotFound(f"{store.location} has no timeline {name} (available timelines: {', '.join(found) or 'none'})")
     ends_ms = {one: replay.end_of(one).time_ms for one in found.values() if one.bases()}
     end_ms = ends_ms.get(timeline) or max((segment.end.time_ms for segment in timeline.segments()), default=0)
     if max(end_ms, fmt.timeline_start_ms(name)) > clock.wall_ms() - _QUIET_MINUTES * 60_000:

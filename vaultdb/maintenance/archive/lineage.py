@@ -22,10 +22,9 @@ def check_continues(timeline: Timeline, others: Iterable[Timeline]) -> None:
     for other in others:
         if other.name != timeline.name and not _may_continue(timeline, other):
             raise BadRequest(
-                f"cannot choose a timeline: {timeline.name}, which ends at revision {_end(timeline).revision}, does not"
-                f" continue {other.name}, which ends at revision {_end(other).revision}. One of them may belong to a"
-                " test restore, or to a cluster that was started on empty disks; choose one with --timeline (see"
-                " `vaultdb archive list`)"
+                f"the timelines {timeline.name} (last revision {_end(timeline).revision}) and {other.name} (last"
+                f" revision {_end(other).revision}) have different histories, possibly because of a test restore or a"
+                " restart on empty disks; choose one with --timeline (see `vaultdb archive list`)"
             )
 
 
@@ -62,8 +61,8 @@ def choose_bump(
     advised = ((later + REVISIONS_BUMP // 2) // REVISIONS_BUMP + 1) * REVISIONS_BUMP
     if (must_agree and advised != REVISIONS_BUMP) if given is None else given <= later:
         raise BadRequest(
-            f"the archive has {later} later revisions, whose numbers the new cluster must not reuse; pass"
-            f" --bump-revisions {advised}" + (" on every machine" if must_agree else "")
+            f"the archive has {later} revisions after the restore point, and the restored cluster must not reuse their"
+            f" numbers; pass --bump-revisions {advised}" + (" on every machine" if must_agree else "")
         )
     return given or advised
 

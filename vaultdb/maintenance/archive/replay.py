@@ -85,7 +85,9 @@ def choose_timeline(store: Store, until: Until, name: str | None = None) -> Time
     if name is not None:
         if named := [timeline for timeline in found if timeline.name == name]:
             return named[0]
-        raise NotFound(f"{store.location} has no timeline {name}; it has {', '.join(one.name for one in found)}")
+        raise NotFound(
+            f"{store.location} has no timeline {name} (available timelines: {', '.join(one.name for one in found)})"
+        )
     chosen = _covering_timeline(found, until)
     if until == NO_LIMIT:
         lineage.check_continues(chosen, reader.timelines(store))

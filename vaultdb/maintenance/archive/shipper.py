@@ -162,8 +162,8 @@ class LogShipper:
         page = self._source.read_log(after)
         if page.timeline != self._timeline.name:
             raise Unavailable(
-                f"cannot continue the archive timeline {self._timeline.name}, because the cluster has left it, for"
-                " example after a restore; the archiver will switch to the current timeline"
+                f"the cluster is no longer on timeline {self._timeline.name}, possibly because it was restored; the"
+                " archiver will switch to the current timeline"
             )
         self.cluster_id = page.cluster_id
         return page

@@ -105,8 +105,8 @@ def archived_keys(
             except CorruptData as error:
                 if cluster is None:
                     raise CorruptData(
-                        "cannot determine which keys were purged later, because the cluster is down and the archive"
-                        f" is damaged: {error}"
+                        "cannot check which keys were purged after the restore point, because the cluster is down and"
+                        f" the archive is damaged: {error}"
                     ) from error
                 warn(f"the archive's latest state cannot be read: {error}")
         if cluster is not None and not is_complete:
