@@ -387,7 +387,7 @@ def test_a_very_slow_client_is_dropped(
     monkeypatch.setattr(backups, "CHUNK_BYTES", 4 * limits.MIB)
     manifest, _ = sealed(tmp_path / "made", 160 * limits.MIB)
     sent_bytes = 0
-    with contextlib.nullcontext() if is_sent else pytest.raises(Unavailable, match="the client read only"):
+    with contextlib.nullcontext() if is_sent else pytest.raises(Unavailable, match="too slow: it read only"):
         for chunk in Backup(tmp_path / "made", manifest, lambda: None).chunks():
             sent_bytes += len(chunk)
             seconds = sent_bytes / rate_bytes_per_s

@@ -82,7 +82,7 @@ def test_it_cannot_raise_a_limit_above_its_own() -> None:
             lead.limit_role("lead", LimitsSpec(reads=None)),
             lead.limit_token("child", LimitsSpec(writes=11)),
         ):
-            with pytest.raises(Forbidden, match="above its own, which is 10"):
+            with pytest.raises(Forbidden, match="above 10, which is the limit of your own token"):
                 await request
         await node.root.create_token(TokenSpec(name="free", read=["desk/"]))
         for writes in (500, 0, 10):

@@ -245,7 +245,7 @@ def test_a_cursor_with_invalid_fields_is_refused() -> None:
         ("/diff?from_revision=1&to_revision=0", "after to_revision"),
         ("/diff?from_revision=0&to_revision=2", "no revision 2 yet"),
         ("/diff?from_revision=0&cursor=%25", "cursor"),
-        ("/diff?from_revision=0&prefix=b&cursor=YQ", "another range"),
+        ("/diff?from_revision=0&prefix=b&cursor=YQ", "a different key range"),
     ],
 )
 def test_bad_queries_are_refused_with_the_parameter_name(frontend: HistoryFrontend, target: str, named: str) -> None:

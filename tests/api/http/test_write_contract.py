@@ -328,8 +328,8 @@ class TestTransactions:
             ({"then": [1]}, ["then[0] is a number"]),
             ({"then": [{}]}, ["then[0]: ", "this one has none"]),
             ({"then": [{"get": "a"}, {"get": "a", "put": "b"}]}, ["then[1]: ", "this one has put and get"]),
-            ({"then": [{"put": "a"}]}, ["then[0]: ", "neither is given"]),
-            ({"then": [{"put": "a", "value": "", "value_base64": ""}]}, ["both are given"]),
+            ({"then": [{"put": "a"}]}, ["then[0]: ", "neither was given"]),
+            ({"then": [{"put": "a", "value": "", "value_base64": ""}]}, ["both were given"]),
             (
                 {"then": [{"put": "a", "value": 1}]},
                 ['then[0]: the field "value" is a number; it must be a JSON string'],
@@ -759,9 +759,9 @@ class TestExactlyOnce:
             ({"Vaultdb-Session": "xy; seq=1; lowest=1"}, "Vaultdb-Session"),
             ({"Vaultdb-Session": "abc; seq=1; lowest=1"}, "hexadecimal"),
             ({"Vaultdb-Session": f"{'ab' * 65}; seq=1; lowest=1"}, "64"),
-            ({"Vaultdb-Session": "ab; seq=0; lowest=0"}, "seq is 0"),
-            ({"Vaultdb-Session": "ab; seq=1; lowest=0"}, "lowest is 0"),
-            ({"Vaultdb-Session": "ab; seq=1; lowest=2"}, "lowest is 2"),
+            ({"Vaultdb-Session": "ab; seq=0; lowest=0"}, "session's sequence number is 0"),
+            ({"Vaultdb-Session": "ab; seq=1; lowest=0"}, "unacknowledged sequence number is 0"),
+            ({"Vaultdb-Session": "ab; seq=1; lowest=2"}, "unacknowledged sequence number is 2"),
             ({"Vaultdb-Session": "ab; seq=9999999999999999999; lowest=1"}, "seq"),
         ],
     )

@@ -321,7 +321,7 @@ def test_the_database_is_the_read_level() -> None:
         assert client.node.levels == [ConsistencyLevel("session", min_revision=1)] + [LINEARIZABLE] * 3
         assert await client.ask(("SELECT", 3), ("FLUSHDB",)) == [
             "-ERR DB index is out of range",
-            "-ERR all databases share the same keys, so they can be flushed only in database 0",
+            "-ERR flushing is allowed only in database 0, because all databases share the same keys",
         ]
 
     scenario(run)

@@ -125,13 +125,14 @@ def test_an_error_reports_its_line(text: str, fault: str) -> None:
         ('{"if": []}', 'the field "if" is unknown; valid fields: compare, then, else'),
         ('{"then": {}}', 'the field "then" is an object; it must be an array'),
         ('{"then": [1]}', "then[0] is a number; it must be a JSON object"),
-        ('{"then": [{"put": "a"}]}', "then[0]: exactly one of value and value_base64 is needed"),
+        ('{"then": [{"put": "a"}]}', 'then[0]: expected either "value" or "value_base64"'),
         ('{"then": [{"put": "a", "value": 1}]}', 'then[0]: the field "value" is a number; it must be a JSON string'),
         ('{"then": [{"put": "a", "value_base64": "?"}]}', "then[0]: "),
         ('{"then": [{"get": "a"}, {"get": "a", "by": 1}]}', 'then[1]: the field "by" cannot be used with get'),
         (
             '{"compare": [{"key": "a"}]}',
-            "compare[0]: a comparison must have exactly one of revision, value, value_base64, number, exists",
+            "compare[0]: a comparison must have exactly one of the fields revision, value, value_base64, number,"
+            " exists",
         ),
         (
             '{"compare": [{"key": "a", "exists": true, "relation": "<"}]}',

@@ -228,7 +228,7 @@ class Authenticator:
         principal = self.principal_of_certificate(name)
         if principal is None:
             raise Unauthorized(
-                f"the client certificate's name, {shown(name)}, does not match any token, so {_TOKEN_REQUIRED}"
+                f"the name {shown(name)} in the client certificate does not match a valid token, so {_TOKEN_REQUIRED}"
             )
         return principal
 

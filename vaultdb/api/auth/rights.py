@@ -114,16 +114,14 @@ class Rights(NamedTuple):
         try:
             possible = effects.possible(command)
         except KeyError:
-            raise Forbidden(
-                "the command was refused, because its type is unknown and its permissions cannot be checked"
-            ) from None
+            raise Forbidden("permission denied: this node does not recognize the command") from None
         for action, names in possible:
             if action.target == effects.RANGE:
                 self.check_range(*names, writes=action.changes)
             elif action.target == effects.LIFETIME:
                 # No right to a particular key is needed, because the ids are random and only their creator learns them.
                 if not self.write:
-                    raise Forbidden("this token may not write, so it cannot use leases or sessions")
+                    raise Forbidden("leases and sessions require a token with write access")
             else:
                 for key in names:  # `startswith` saves two calls for each ordinary key.
                     if action.changes and not key.startswith(self.write):

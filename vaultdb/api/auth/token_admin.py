@@ -147,9 +147,7 @@ def _requested_rights(spec: TokenSpec) -> Rights:
     if spec.role is not None and any(rights):
         raise BadRequest('a token cannot have both a role and rights of its own; omit either "role" or the rights')
     if spec.role is None and not any(rights):
-        raise BadRequest(
-            'the token has no rights; specify a "role", prefixes in "read", "write" or "purge", or rights in "may"'
-        )
+        raise BadRequest('the new token has no rights; set one of the fields "role", "read", "write", "purge" or "may"')
     if JOIN in rights.may and rights != Rights(may=frozenset({JOIN})):
         raise BadRequest(
             f'the "{JOIN}" right cannot be combined with other rights, because a join token can be used only once'
@@ -178,9 +176,9 @@ def _check_may_widen(caller: AccessToken, holders: list[AccessToken]) -> None:
         outlives = caller.expires_ms and not 0 < token.expires_ms <= caller.expires_ms
         if not is_expired and (outlives or caller.limits.exceeded_by(token.limits)):
             raise Forbidden(
-                f"cannot add rights to the role {shown(token.role)}, because its token {shown(token.name)}"
-                f" {'expires later' if outlives else 'has higher limits'} than this token; create a new role, or use"
-                " a token without an expiry or limits"
+                f"cannot add rights to the role {shown(token.role)}, because it is used by the token"
+                f" {shown(token.name)}, which {'expires later' if outlives else 'has higher limits'} than your token;"
+                " create a new role, or use a token without an expiry or limits"
             )
 
 
@@ -190,7 +188,7 @@ def _check_may_limit(caller: AccessToken, target: AccessToken | AccessRole, new:
     for name, own in caller.limits.exceeded_by(new).items():
         if name in raised:
             raise Forbidden(
-                f'this token cannot raise the limit "{name}" above its own, which is {own}; '
+                f'cannot raise the limit "{name}" above {own}, which is the limit of your own token; '
                 "use a token with a higher limit"
             )
 

@@ -77,8 +77,8 @@ def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> 
 
 
 def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
-    what = ("did not create a checkpoint in time") if sent else "is not running"
-    raise Unavailable(f"the storage process of this node {what}")
+    what = "did not respond in time" if sent else "is not running"
+    raise Unavailable(f"cannot start the backup, because this node's storage process {what}")
 
 
 class Backup:
@@ -144,7 +144,8 @@ class Backup:
     def _check_limits(self, sent_bytes: int, seconds: float) -> None:
         if seconds > SLOW_CLIENT_GRACE_S and sent_bytes < seconds * limits.BACKUP_RATE_BYTES_MIN:
             raise Unavailable(
-                f"the backup was aborted as too slow: the client read only {sent_bytes} bytes in {seconds:.0f} s"
+                f"the backup was aborted, because the client is too slow: it read only"
+                f" {sent_bytes} bytes in {seconds:.0f} s"
             )
         if disks.free_bytes(self._directory) < self._reserve_bytes:
             raise Unavailable(
@@ -158,7 +159,9 @@ class Backup:
             while remaining_bytes:
                 chunk = content.read(min(CHUNK_BYTES, remaining_bytes))
                 if not chunk:
-                    raise IoFailed(f"the checkpoint file {file.name} is {remaining_bytes} bytes shorter than expected")
+                    raise IoFailed(
+                        f"the backup failed: the file {file.name} is {remaining_bytes} bytes shorter than expected"
+                    )
                 remaining_bytes -= len(chunk)
                 yield chunk if remaining_bytes else chunk + _padding(file.bytes)
 
@@ -228,7 +231,7 @@ class BackupManager:
         try:
             manifest = checkpoint.load(directory)
         except (OSError, CorruptData) as error:
-            raise Unavailable(f"the checkpoint cannot be read: {error}") from error
+            raise Unavailable(f"could not read the checkpoint for the backup: {error}") from error
         created = datetime.fromtimestamp(wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         described = dataclasses.replace(manifest, cluster_id=cluster_id, created=created, version=__version__)
         return Backup(directory, described, partial(self._release, name), self._reserve_bytes, self._threads)

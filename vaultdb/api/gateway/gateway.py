@@ -523,7 +523,7 @@ def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
         raise Unavailable("the consensus process of this node is not running; the request was not sent")
     if is_change:
         raise Unknown("the request timed out; the change may have happened, or may still happen")
-    raise Unavailable("no leader answered in time")
+    raise Unavailable("the request timed out while waiting for the leader; try again")
 
 
 def _decode_rejection(code: str, message: str, retry_after_s: int | None) -> VaultError:

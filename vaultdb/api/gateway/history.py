@@ -123,8 +123,8 @@ class HistoryClient:
             return range(first, last + 1)
         if result.is_time_ambiguous:
             raise Compacted(
-                f"cannot determine the revision at {format_time(time_ms)}, because the leader's clock jumped around"
-                " that time; specify a revision instead, which you can find in the history of a key"
+                f"cannot determine the revision at {format_time(time_ms)}, because the leader's clock was adjusted"
+                " near that time; specify a revision instead of a time"
             )
         if found.oldest > found.revision:
             raise Compacted(

@@ -43,7 +43,9 @@ _EXEMPT_PATHS = (b"/lease/", b"/session/")
 def _callers_node() -> Node:
     call = current_call()
     if "caller" not in g or (call is not None and not call.is_on_loop):  # The node is not thread-safe.
-        raise RuntimeError("current_node works only in `async def` views that are not PUBLIC; use a Client instead")
+        raise RuntimeError(
+            "current_node is available only in `async def` views that require authentication; use a Client elsewhere"
+        )
     return cast(Node, g.caller.node)
 
 
@@ -54,9 +56,9 @@ current_node = cast(Node, LocalProxy(_callers_node))
 def requires(right: str, *alternatives: str) -> Callable[[View], View]:
     """Declare the rights that admit a caller to a view. Any one of them is enough."""
     if unknown := {right, *alternatives} - {PUBLIC, ANY_TOKEN, KEYS, PURGE, WRITE, *CLUSTER_RIGHTS}:
-        raise ValueError(f"there is no right named {unknown.pop()!r}")
+        raise ValueError(f"there is no right named {unknown.pop()!r}; check the arguments of @requires")
     if alternatives and PUBLIC in (right, *alternatives):
-        raise ValueError("PUBLIC cannot be combined with other rights")
+        raise ValueError("PUBLIC cannot be combined with other rights in @requires")
     return _marker("required_rights", (right, *alternatives))
 
 
@@ -68,7 +70,7 @@ def audited(event: str) -> Callable[[View], View]:
 def _marker(name: str, value: object) -> Callable[[View], View]:
     def mark(view: View) -> View:
         if vars(view).get(name, value) != value:
-            raise ValueError(f"the view {view.__name__} has two different declarations of {name}; keep only one")
+            raise ValueError(f"the view {view.__name__} has two decorators that set {name}; keep only one")
         setattr(view, name, value)
         return view
 
@@ -98,7 +100,7 @@ class Caller(NamedTuple):
         if WRITE in required and self.principal.rights.write:
             return
         if required == (WRITE,):
-            raise Forbidden("this token may not write any key")
+            raise Forbidden("this request requires a token with write access")
         self.principal.rights.check(*required)
 
 

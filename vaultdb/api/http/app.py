@@ -189,7 +189,9 @@ def _read_body(bytes_max: int, headers: Headers) -> bytes:
     checks.check_announced_body(bytes_max, headers)
     announced = request.content_length
     if b"transfer-encoding" in headers and announced is None and not request.environ.get("wsgi.input_terminated"):
-        raise errors.BadRequest("this WSGI server cannot find the end of a chunked body; send Content-Length")
+        raise errors.BadRequest(
+            "this WSGI server does not support chunked requests; send the body with a Content-Length header"
+        )
     body = request.get_data()
     if announced is not None and len(body) != announced:
         raise errors.BadRequest(f"the body is {len(body)} bytes long, but Content-Length is {announced}")

@@ -47,7 +47,9 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     """
     kind, key = operation[:2]
     if if_revision is not None and if_revision < 0:
-        raise BadRequest(f"if_revision is {if_revision}; it must be 0 (no such key) or a revision")
+        raise BadRequest(
+            f"if_revision is {if_revision}; it must be a positive revision, or 0 if the key must not exist"
+        )
     if kind == commands.LAST:
         raise BadRequest('the "last" operation is allowed only in a transaction, not in a batch')
     if kind == commands.APPEND and if_revision is not None:

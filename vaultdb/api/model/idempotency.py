@@ -82,8 +82,8 @@ def parse_session(text: bytes) -> bytes:
     except ValueError:
         session = b""
     if not 1 <= len(session) <= limits.SESSION_BYTES_MAX or len(text) != 2 * len(session):
-        what = f"1 to {limits.SESSION_BYTES_MAX} bytes in hexadecimal digits"
-        raise BadRequest(f"the session {shown(text.decode('latin-1'))} is not {what}")
+        what = f"an even number of hexadecimal digits (2 to {2 * limits.SESSION_BYTES_MAX})"
+        raise BadRequest(f"the session id {shown(text.decode('latin-1'))} is not valid; expected {what}")
     return session
 
 
@@ -103,7 +103,10 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
     """
     _checked_sequence(sequence)
     if not 1 <= lowest <= sequence:
-        raise BadRequest(f"Vaultdb-Session: lowest is {lowest}, but it must be between 1 and seq ({sequence})")
+        raise BadRequest(
+            f"the session's lowest unacknowledged sequence number is {lowest};"
+            f" it must be between 1 and this write's sequence number ({sequence})"
+        )
     return IdempotencyKey(session=parse_session(session), sequence=sequence, lowest=lowest)
 
 
@@ -117,7 +120,7 @@ def from_key(key: bytes) -> IdempotencyKey:
 
 def _checked_sequence(sequence: int) -> int:
     if not 1 <= sequence <= SEQUENCE_MAX:
-        raise BadRequest(f"Vaultdb-Session: seq is {sequence}; it must be from 1 to {SEQUENCE_MAX}")
+        raise BadRequest(f"the session's sequence number is {sequence}; it must be between 1 and {SEQUENCE_MAX}")
     return sequence
 
 

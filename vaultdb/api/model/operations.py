@@ -42,7 +42,9 @@ def _verb(*names: str) -> str:
     verbs = [verb for verb in _FIELDS_BY_VERB if verb in names]
     if len(verbs) != 1:
         given = f"this one has {' and '.join(verbs)}" if verbs else "this one has none"
-        raise BadRequest(f"an operation must have exactly one of put, delete, get, increment, append and last; {given}")
+        raise BadRequest(
+            f"an operation must have exactly one of the fields put, delete, get, increment, append or last; {given}"
+        )
     verb = verbs[0]
     for name in names:
         if name not in _FIELDS_BY_VERB[verb]:
@@ -101,8 +103,8 @@ def as_command(operation: Op) -> Command:
 def value_of(fields: dict[str, Any]) -> bytes:
     """The value in `value` or `value_base64`. Exactly one of these must be given."""
     if ("value" in fields) == ("value_base64" in fields):
-        given = "both are given" if "value" in fields else "neither is given"
-        raise BadRequest(f"exactly one of value and value_base64 is needed; {given}")
+        given = "both were given" if "value" in fields else "neither was given"
+        raise BadRequest(f'expected either "value" or "value_base64", but {given}')
     value: bytes = fields["value"] if "value" in fields else fields["value_base64"]
     return value
 

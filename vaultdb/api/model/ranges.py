@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from vaultdb.errors import BadRequest
+from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
 
 
@@ -36,5 +36,5 @@ def range_from_bounds(bounds: Mapping[str, bytes]) -> Range | None:
         return Range.of_prefix(bounds["prefix"])
     start, end = bounds.get("start", b""), bounds.get("end", b"")
     if "end" in bounds and start >= end:
-        raise BadRequest("the range is empty: start is not before end")
+        raise BadRequest(f"the range is empty: the start key {shown(start)} must sort before the end key {shown(end)}")
     return Range(start, end)

@@ -325,7 +325,9 @@ class EverChangingNode(LoopNode):
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
     async def scenario(client: Client) -> None:
         answer = await client.ask("EVAL", f"{CHAIN} return n", 0, "next")
-        assert answer == "-TRYAGAIN the script used different keys in each attempt, and changed nothing"
+        assert answer == (
+            "-TRYAGAIN the script was aborted, because it accessed different keys on every retry; nothing was written"
+        )
 
     run(scenario, EverChangingNode())
 

@@ -303,7 +303,10 @@ class WatchStream:
         elif monotonic_ns() - self._behind_since_ns > BEHIND_S * NS_PER_S:
             behind = ring.position - self.position
             raise _WatchEnded(
-                self._encoder.dropped(f"too slow: the client is still {behind} revisions behind after {BEHIND_S} s")
+                self._encoder.dropped(
+                    f"the watch was closed, because the client is too slow:"
+                    f" it is still {behind} revisions behind after {BEHIND_S} s"
+                )
             )
         if self.position + 1 >= ring.first:
             events = ring.events(self.position + 1, CHUNK_EVENTS_MAX)

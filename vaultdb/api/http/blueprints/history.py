@@ -152,9 +152,7 @@ async def diff(query: DiffQuery) -> Annotated[HttpResponse, replies.Diff]:
         raise BadRequest(f"from_revision ({begin}) must not be after to_revision ({until})")
     compared, start = query.range or Range(), query.cursor
     if start is not None and (start < compared.start or (compared.end and start >= compared.end)):
-        raise BadRequest(
-            "the cursor belongs to another range; specify the same range as in the request that returned it"
-        )
+        raise BadRequest("the cursor belongs to a different key range; use the same range as in the previous request")
     spec = HistorySpec(ipc.DIFFERENCES, compared, begin, until, query.level, query.limit, start, begin_ms, until_ms)
     page = await current_node.history(spec)
     return history_pages.diff_response(page.spec, page.reply)

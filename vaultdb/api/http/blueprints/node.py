@@ -19,7 +19,7 @@ from vaultdb.api.model.admin import UsageSpec
 from vaultdb.api.model.results import Fields
 from vaultdb.api.status import metrics
 from vaultdb.config import LogLevel
-from vaultdb.errors import BadRequest
+from vaultdb.errors import BadRequest, shown
 from vaultdb.health.load import LoadReport
 from vaultdb.health.status_model import Status
 from vaultdb.runtime.loop_slices import checkpoint
@@ -105,9 +105,9 @@ class UsageQuery(LevelQuery):
 async def usage(query: UsageQuery) -> Annotated[Fields, admin_replies.Usage]:
     """Report key counts and sizes, grouped by path segment."""
     if not query.separator:
-        raise BadRequest("separator= is empty; send the text that separates the segments of keys, such as / or :")
+        raise BadRequest("the separator must not be empty; specify the delimiter used in your keys, such as '/' or ':'")
     if query.start and not query.start.startswith(query.prefix):
-        raise BadRequest("start= must begin with the prefix")
+        raise BadRequest(f"the start key {shown(query.start)} does not begin with the prefix {shown(query.prefix)}")
     spec = UsageSpec(query.prefix, query.start, query.separator, query.order == "name", query.limit, query.level)
     return await current_node.usage(spec)
 

@@ -99,7 +99,7 @@ def _parse_comparison(members: Any) -> commands.Compare:
     given = [name for name in _OPERANDS if name in fields]
     if len(given) != 1:
         detail = f"this one has {' and '.join(given)}" if given else "this one has none"
-        raise BadRequest(f"a comparison must have exactly one of {', '.join(_OPERANDS)}; {detail}")
+        raise BadRequest(f"a comparison must have exactly one of the fields {', '.join(_OPERANDS)}; {detail}")
     relation = fields.get("relation", "=")
     if relation not in RELATIONS:
         raise BadRequest(f'the field "relation" is {shown(relation)}; it must be one of = != < > <= >=')

@@ -122,7 +122,9 @@ def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
     for key, value in greenlets.sliced(members):
         if type(value) is not str:
             message = f"the value of {shown(key)} is {type_name(value)}; values must be JSON strings"
-            raise BadRequest(f'{message} (write "100.5", not 100.5), or PUT the bytes to /key/<key>').naming(key=key)
+            raise BadRequest(f'{message} (write "100.5", not 100.5). To store raw bytes, use PUT /key/<key>').naming(
+                key=key
+            )
         try:
             pairs[key.encode()] = value.encode()
         except UnicodeEncodeError as error:

@@ -91,7 +91,7 @@ def accepts(accept: bytes, media_type: bytes) -> bool:
     return decisive is not None and weights(accept, decisive)[0] > 0
 
 
-def reject_cross_site(headers: Headers, action: str = "write here") -> None:
+def reject_cross_site(headers: Headers, action: str = "send write requests to this node") -> None:
     """Raises Forbidden if the browser says that a page of another site sent the request.
 
     A node without authentication trusts everybody who can reach it, and a browser on the same host lets every page

@@ -61,7 +61,7 @@ def check_coding(transfer_encoding: bytes) -> None:
     given = f"Transfer-Encoding: {transfer_encoding.decode('latin-1')}"
     if codings[-1:] != [b"chunked"]:
         raise BadRequest(
-            f"the length of the body cannot be determined with {given}; send it chunked, or with Content-Length"
+            f"the header '{given}' does not end in 'chunked'; use chunked encoding, or send Content-Length instead"
         )
     raise NotImplementedYet(
         f"{given} is not supported; send the body uncompressed, either chunked or with Content-Length"

@@ -94,7 +94,7 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
     except json.JSONDecodeError as error:
         raise _not_json(error, wanted) from error
     except RecursionError as error:
-        raise BadRequest("the body is nested too deeply") from error
+        raise BadRequest("the JSON in the request body is nested too deeply") from error
     if type(document) is not tuple:
         raise BadRequest(f"the body is {type_name(document)}; it must be {wanted}")
     return document

@@ -133,7 +133,7 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
     if session.database:
-        raise CommandError("ERR all databases share the same keys, so they can be flushed only in database 0")
+        raise CommandError("ERR flushing is allowed only in database 0, because all databases share the same keys")
     has_more, has_begun = True, False
     while has_more:
         try:

@@ -238,7 +238,7 @@ def add_floats(current: Decimal, delta: Decimal) -> bytes:
 def parse_float(text: bytes, error_message: str = NOT_A_FLOAT) -> Decimal:
     """Parse a finite float within the range that Redis accepts. Raises CommandError."""
     if len(text) > _FLOAT_CHARACTERS_MAX:
-        raise CommandError(f"{error_message}: it has over {_FLOAT_CHARACTERS_MAX} characters")
+        raise CommandError(f"{error_message}: it is longer than {_FLOAT_CHARACTERS_MAX} characters")
     try:
         number = Decimal(text.decode("ascii"))
     except (InvalidOperation, UnicodeDecodeError):

@@ -67,4 +67,6 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
 
 def _session_key(words: Arguments) -> IdempotencyKey:
     session, sequence, lowest = words
-    return from_session(session, grammar.integer("the sequence", sequence), grammar.integer("the lowest", lowest))
+    return from_session(
+        session, grammar.integer("the sequence number", sequence), grammar.integer("the lowest sequence number", lowest)
+    )

@@ -239,7 +239,10 @@ def _parse_comparison(words: ArgumentReader) -> commands.Compare:
         bounds = {name.decode().lower(): bound for name, bound in words.options(_BOUNDS).items()}
         state = words.options({b"COUNT": integer, b"SINCE": revision})
         if len(state) != 2:
-            raise BadRequest("the syntax is UNCHANGED [PREFIX prefix] [START start] [END end] COUNT n SINCE revision")
+            raise BadRequest(
+                "UNCHANGED requires both COUNT and SINCE;"
+                " the syntax is UNCHANGED [PREFIX prefix] [START start] [END end] COUNT n SINCE revision"
+            )
         return operations.compare_range(bounds, state[b"COUNT"], state[b"SINCE"])
     if what not in (b"REVISION", b"VALUE", b"NUMBER"):
         raise BadRequest(
@@ -257,7 +260,9 @@ def _parse_comparison(words: ArgumentReader) -> commands.Compare:
 def _parse_txn_operation(words: ArgumentReader) -> Any:
     found, if_revision = parse_operation(words)
     if if_revision is not None:
-        raise BadRequest("conditions must come at the start of a transaction: IF REVISION key = revision THEN …")
+        raise BadRequest(
+            "an operation in a transaction cannot have its own IF condition; move the condition before THEN"
+        )
     return found
 
 

@@ -323,7 +323,10 @@ class OptimisticExecutor:
         self._explorations += explores
         try:
             if attempt.runs > _RUNS_PER_EXPLORATION * ATTEMPTS_MAX:
-                raise CommandError(f"{TRY_AGAIN} the script used different keys in each attempt, and changed nothing")
+                raise CommandError(
+                    f"{TRY_AGAIN} the script was aborted, because it accessed different keys on every retry;"
+                    " nothing was written"
+                )
             if missing.time or explores:
                 attempt.log_ms = await attempt.transaction.node.log_time_ms()
             if explores:
