@@ -180,13 +180,13 @@ def test_config_init_makes_keys_for_this_machine(run: Run) -> None:
 
 
 def test_config_keys_refuses_invalid_requests(run: Run) -> None:
-    assert "must all be set" in run("config", "keys").stderr
+    assert "are all set" in run("config", "keys").stderr
     assert run("config", "init", "--secure").exit_code == 0
     assert "has no node 'node9'; specify its host with --host" in run("config", "keys", "node9").stderr
     assert run("config", "keys", "node9", "--host", "vault9").exit_code == 0
     assert "exactly one NODE" in run("config", "keys", "--host", "vault9").stderr
     Path("config/keys/ca.key").write_text("no key")
-    assert "must be a certificate and its private key" in run("config", "keys").stderr
+    assert "cannot load the CA certificate" in run("config", "keys").stderr
 
 
 def test_a_second_ca_is_trusted_alongside_the_first(run: Run) -> None:

@@ -279,7 +279,7 @@ def test_data_commands_leave_cached_nodes_that_are_gone_or_fail(
 def test_no_local_nodes_to_check(run: Run) -> None:
     refused = run("health")
     assert refused.exit_code == 1
-    assert "no member has its data in" in refused.stderr
+    assert "no cluster member was found in" in refused.stderr
     assert "--all" in refused.stderr
 
 

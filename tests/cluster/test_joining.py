@@ -228,7 +228,7 @@ def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config
 def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembers) -> None:
     """Promise: a new node never adopts a log that an earlier node left in its directory."""
     (config.data_path / "extra" / "log").mkdir(parents=True)
-    with pytest.raises(WrongIdentity, match="a node that was not created with --join; empty it first"):
+    with pytest.raises(WrongIdentity, match="a node that was not created with --join; empty the directory first"):
         joining.join(config, "extra", wanted_ports(), cluster)
     assert cluster.admin_requests == []
 

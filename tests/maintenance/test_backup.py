@@ -900,7 +900,7 @@ def test_a_backup_of_already_damaged_data_is_not_kept(
     failed = command(config, "backup", "create", str(tmp_path / "b"))
     assert failed.exit_code == 1
     assert largest_table(source).name in failed.output
-    assert "Rebuild node0" in failed.output
+    assert "rebuild node0" in failed.output
     assert_nothing_is_left(tmp_path / "b")
     monkeypatch.setattr(ClusterAdmin, "backup", lambda _: Answer(tar_of(original)))
     done = command(config, "backup", "create", str(tmp_path / "b"))

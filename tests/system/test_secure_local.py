@@ -56,7 +56,7 @@ def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) ->
 def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: EncryptedCluster) -> None:
     assert cluster.launch("restart", "node2", "--set", "security.cut_off_ms=30000").stderr == ""
     refused = cluster.launch("restart", "node2", "--set", "security.client_certs=optional", is_checked=False)
-    assert (refused.returncode, "has changes to security.client_certs" in refused.stderr) == (1, True)
+    assert (refused.returncode, "have changed (security.client_certs" in refused.stderr) == (1, True)
 
 
 @pytest.fixture

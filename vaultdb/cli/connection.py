@@ -129,7 +129,7 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     seen = [one for one in found.nodes if one.answer is not None or one.observation.rejects_token]
     if not seen:
         if running := [one for one in found.nodes if one.error and (one.supervisor or one.error.status)]:
-            raise Unavailable(f"cannot use the node {running[0].node.name}: {running[0].error}")
+            raise Unavailable(f"the status request to {running[0].node.name} failed: {running[0].error}")
         if hint := discovery.other_cluster_hint(configuration):
             raise Unavailable(f"no node is running with the data directory {configuration.data_path}. {hint}")
         if discovery.may_run_elsewhere(configuration):

@@ -187,4 +187,4 @@ def find_node(configuration: Config, wanted: str) -> NodeConfig:
         if wanted in (address.name, str(address.id)):
             return configuration.node(address.id)
     names = ", ".join(address.name for address in configuration.nodes)
-    raise Unavailable(f"there is no node {wanted!r}; the cluster has {names}")
+    raise Unavailable(f"there is no node {wanted!r}; the known nodes are {names}")

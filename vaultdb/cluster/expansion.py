@@ -137,7 +137,7 @@ def _check_token(members: list[view.ProbedNode]) -> None:
     if refusing and not any(node.answer for node in members):
         raise Unavailable(
             f"{refusing[0].node.name} rejected the token: {refusing[0].error}. Use a token with the rights `members`"
-            " and `metrics`. After `recover` or `restore`, create a new one with the root token"
+            " and `metrics`. If the cluster was recovered or restored, use the root token to create a new token"
         )
 
 
@@ -179,7 +179,9 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
         observed = fetch_view()
     if not expansion.is_in_progress(observed):
         notice = next((node.notice for node in observed.nodes if node.node.name == name), None)
-        raise Unavailable(notice or f"{name} is not running, or is already a member; see `status` and `members`")
+        raise Unavailable(
+            notice or f"cannot add {name}: it is not running, or is already a member; check with `vaultdb status`"
+        )
     _public_key_field(nodes[0])  # fails at once if the key is missing
     deadline_ns = clock.deadline_after_ms(STALLED_MS)
     while expansion.is_in_progress(observed):
@@ -192,4 +194,6 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
             deadline_ns = clock.deadline_after_ms(STALLED_MS)
         elif clock.ms_until(deadline_ns) <= 0:
             cause = _obstacle(observed) or expansion.last_refusal or "see `members`"
-            raise Unavailable(f"{name} has made no progress for {STALLED_MS // 1000} s; {cause}")
+            raise Unavailable(
+                f"{name} is joining the cluster, but has made no progress for {STALLED_MS // 1000} s; {cause}"
+            )

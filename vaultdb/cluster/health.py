@@ -56,7 +56,8 @@ def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthRepo
     names = [one.node.name for one in health.view.nodes if everywhere or _is_local(one)]
     if not names:
         raise Unavailable(
-            f"no member has its data in {config.data_path} on this machine; use --all to check the other machines too"
+            f"no cluster member was found in the data directory {config.data_path}; use --all to check the nodes on"
+            " other machines"
         )
     return health._replace(node_names=names, findings=[one for one in health.findings if one.node in (*names, "")])
 

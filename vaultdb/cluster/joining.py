@@ -199,7 +199,9 @@ def _rejoin(
     except VaultError:
         return identity
     if document["cluster_id"] != identity.cluster_id:
-        raise WrongIdentity(f"{path} belongs to a different cluster than the node at --join")
+        raise WrongIdentity(
+            f"the --join address belongs to a different cluster than the one recorded in {path}; check the address"
+        )
     if not any(row["id"] == me.id and row["name"] == me.name for row in document["members"]):
         raise WrongIdentity(
             f"{me.name} (id {me.id}) was removed from the cluster; to rejoin, empty {path.parent} first"
@@ -239,8 +241,8 @@ def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
     node = NodeConfig(configuration.with_nodes(config, (*_other_members(document, me.name), me), _SOURCE), me)
     if node.log_dir.exists():
         raise WrongIdentity(
-            f"{node.data_dir} contains the log of a node that was not created with --join; empty it first, or use"
-            " another --name"
+            f"{node.data_dir} already contains data from a node that was not created with --join; empty the directory"
+            " first, or use another --name"
         )
     preflight.check_node(node)
     check_space(node.data_dir)

@@ -89,8 +89,9 @@ def check_data_complete(config: Config) -> None:
         holders = sorted(name for name in names if has_been_written(config.data_path / name / "log"))
         if holders and not set(holders) & set(chosen):
             raise WrongIdentity(
-                f"{config.data_path} contains data for {', '.join(holders)}, but not for {', '.join(chosen)}; also"
-                " start the nodes that have data, or use another data directory for a new cluster"
+                f"{config.data_path} contains data for {', '.join(holders)}, but not for {', '.join(chosen)}. To start"
+                " the existing cluster, include the nodes that have data. To create a new cluster, use another data"
+                " directory"
             )
 
 

@@ -69,8 +69,9 @@ def check_no_user_keys(client: Client[bytes]) -> None:
             earlier_quotes.add((LATEST_PREFIX + key.split("/")[1], value))
         elif (key in prices or key.startswith(LATEST_PREFIX)) and (key, value) not in earlier_quotes:
             raise Conflict(
-                f"cannot run the demo: it writes under {PREFIX} and {LATEST_PREFIX}, where this cluster has other data,"
-                f" such as {shown(key)}. Stop the cluster first, and the demo will start a temporary one"
+                f"cannot run the demo: this cluster already has keys under {PREFIX} or {LATEST_PREFIX}, such as"
+                f" {shown(key)}, which the demo could overwrite. Stop the cluster first, and the demo will start a"
+                " temporary one"
             )
 
 
@@ -84,7 +85,10 @@ class Demo:
 
     def run(self, kill: Callable[[str], Any], restart: Callable[[str], Any]) -> bool:
         if len(self._nodes) < NODES_MIN:
-            raise Conflict(f"the demo kills a node, so it needs at least {NODES_MIN} nodes, not {len(self._nodes)}")
+            raise Conflict(
+                f"the demo needs at least {NODES_MIN} nodes to show a failover, but this cluster has only"
+                f" {len(self._nodes)}"
+            )
         check_no_user_keys(self._client.using(codec=BYTES))
         leader = self._leader()
         self._console.print(f"{len(self._nodes)} nodes, leader {leader}; {len(self._days):,} trading days to load.")

@@ -268,8 +268,8 @@ def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: fl
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        ("kill node9", "there is no node 'node9'; the cluster has node0, node1, node2"),
-        ("restart node1", "no launcher is running here; start the cluster first"),
+        ("kill node9", "there is no node 'node9'; the known nodes are node0, node1, node2"),
+        ("restart node1", "no launcher is running here; start the cluster with `vaultdb start`"),
         ("kill node1", "node1 is not running"),
         ("kill node1 storage", "storage of node1 is not running"),
     ],

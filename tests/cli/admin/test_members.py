@@ -135,7 +135,7 @@ def test_a_member_is_removed(run: Run, members: FakeMembers) -> None:
     refused = run("remove", "node2")
     assert (refused.exit_code, refused.stderr) == (
         1,
-        "Error: there is no member 'node2'; the cluster has node0, node1, extra\n",
+        "Error: there is no member 'node2'; the members are node0, node1, extra\n",
     )
 
 

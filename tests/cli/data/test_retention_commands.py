@@ -87,4 +87,4 @@ def test_a_key_is_purged(run: Run, node: MemoryNode) -> None:
     purge = json.loads(run("history", "config", "--json").stdout.splitlines()[-1])
     assert (purge["revision"], purge["purged"], "time" in purge) == (3, True, True)
     assert len(run("history", "config", "--limit", "1").stdout.splitlines()) == 1
-    assert "Specify KEY" in run("history", "a", "b").output
+    assert "Use `vaultdb history KEY`" in run("history", "a", "b").output

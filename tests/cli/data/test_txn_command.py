@@ -106,7 +106,7 @@ def test_the_json_format_is_the_same_as_the_servers(client: Client[bytes], node:
         ("put a 'b", "No closing quotation"),
         ("if a = 1\nget a", "a comparison must be `if missing KEY`"),
         ("if value a ~ 1\nget a", "'~'; use one of = != < >"),
-        ("get a\nif missing a", "every `if` must come before"),
+        ("get a\nif missing a", "all `if` conditions must come before"),
         ("del ''", "line 1"),
         ("incr a x", "is not a valid integer"),
         ("put a xx --hex", "not valid hexadecimal"),
@@ -148,7 +148,7 @@ def test_a_json_error_reports_its_position(text: str, fault: str) -> None:
 
 
 def test_an_operation_must_be_quoted_as_a_single_argument() -> None:
-    assert "a single argument: 'put KEY VALUE'" in run("txn", "put", "a", "1", "--nodes", NOBODY).stderr
+    assert "vaultdb txn 'put KEY VALUE'" in run("txn", "put", "a", "1", "--nodes", NOBODY).stderr
 
 
 def test_both_forms_are_equivalent() -> None:

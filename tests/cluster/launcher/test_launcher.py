@@ -426,8 +426,8 @@ def test_a_restart_that_cannot_apply_the_configuration_leaves_the_node_running(c
     path = cluster.directory / "config.toml"
     text = path.read_text()
     for old, new, cause in (
-        (f"native_port = {cluster.ports[2]}", "native_port = 1", "has changes to the address of node0"),
-        ("[monitor]", '[cluster]\nname = "other"\n[monitor]', "has changes to cluster.name"),
+        (f"native_port = {cluster.ports[2]}", "native_port = 1", "have changed (the address of node0"),
+        ("[monitor]", '[cluster]\nname = "other"\n[monitor]', "have changed (cluster.name"),
         ('name = "node1"', 'name = "other"', "no longer defines the node node1"),
         (
             'data_dir = "data"',

@@ -167,8 +167,8 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
             backup.discard(directory, manifest, keep_directory=existed)
         source_name = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
         raise CorruptData(
-            f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild"
-            f" {source_name}, and back up another node (--node)"
+            f"{source_name} has damaged data, so the backup was deleted: {error}. Use --node to back up another node,"
+            f" and then rebuild {source_name}"
         ) from error
     target.finish(manifest, keys, started_ns)
     return manifest.index

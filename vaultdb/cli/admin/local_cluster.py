@@ -122,7 +122,10 @@ def stop(
     if cluster.launcher and (warning := last_writes.warning(cluster.config)):
         click.echo(warning, err=True)
     if hidden := discovery.unreadable_data_dirs(cluster.config):
-        raise Unavailable(f"{hidden[0]} belongs to another user: only that user or root can stop its nodes")
+        raise Unavailable(
+            f"cannot stop the nodes in {hidden[0]}, because the directory belongs to another user; run this command as"
+            " that user or as root"
+        )
     if not cluster.launcher and not running:
         click.echo("Nothing is running here.")
         if hint := _other_data_hint(options, cluster.config):
@@ -197,7 +200,9 @@ def stop_cluster(cluster: record.RunningCluster) -> None:
         )
     for node in nodes:
         if holder := lock_holder(node.lock_path):
-            raise Unavailable(f"{node.data_dir} is still in use by {holder}, which may be starting; run `stop` again")
+            raise Unavailable(
+                f"{node.data_dir} is still in use by {holder}. The node may have just been started; run `stop` again"
+            )
 
 
 @click.command()
@@ -235,11 +240,12 @@ def restart(options: ClusterOptions, name: str) -> None:
     node = find_node(configuration, name)
     unit = systemd_units.of_running(configuration).get(node.name)
     if unit is not None:
-        raise Unavailable(f"{node.name} is run by systemd, not by a launcher. Use: {unit.systemctl('restart')}")
+        raise Unavailable(f"{node.name} is run by systemd; restart it with `{unit.systemctl('restart')}`")
     launched = record.launched_node_names(configuration)
     if launched and node.name not in launched:
         raise Unavailable(
-            f"{node.name} is not managed by the launcher; start it with its original `vaultdb node` command"
+            f"cannot restart {node.name}, because it was not started by `vaultdb start` on this machine; start it with"
+            " its original `vaultdb node` command"
         )
     if not launched and (hint := _other_data_hint(options, configuration)):
         raise Unavailable(f"cannot restart {node.name}. {hint}")

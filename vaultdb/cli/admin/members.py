@@ -24,7 +24,7 @@ def find_member(document: Document, wanted: str) -> dict[str, Any]:
         if wanted in (row["name"], str(row["id"])):
             return dict(row)
     existing = ", ".join(str(row["name"] or row["id"]) for row in document["members"])
-    raise Unavailable(f"there is no member {wanted!r}; the cluster has {existing}")
+    raise Unavailable(f"there is no member {wanted!r}; the members are {existing}")
 
 
 @click.command()

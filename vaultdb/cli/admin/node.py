@@ -52,8 +52,8 @@ def node(
         raise click.UsageError("Missing option '--id' (to run a configured node) or '--join' (to add a new one).")
     if (seed is None) != (name is None) or (seed is None and wanted) or (seed is not None and node_id is not None):
         raise click.UsageError(
-            "--join and --name must be used together, and cannot be combined with --id. --host and the port options"
-            " require --join."
+            "Use either --id (to run a configured node), or --join with --name (to add a new one). --host and the port"
+            " options require --join."
         )
     given, _ = options.load()
     configuration = memory.fit_to_memory(given, nodes=1)

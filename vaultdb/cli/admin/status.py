@@ -131,8 +131,8 @@ def show_logs(
     if not follow and not any(path.exists() for path in log_paths.values()):
         raise Unavailable(
             "; ".join(elsewhere)
-            or f"{name or 'the cluster'} has no log file in {configuration.data_path}. Nodes run by systemd log to the"
-            " journal: journalctl -u UNIT"
+            or f"{name or 'the cluster'} has no log file in {configuration.data_path}. If it runs under systemd, view"
+            " its log with `journalctl -u UNIT`"
         )
     for message in elsewhere:
         click.echo(message, err=True)

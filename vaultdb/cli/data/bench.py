@@ -93,7 +93,10 @@ def bench(
     The command writes its own keys, and deletes them at the end.
     """
     if keys * size > _BYTES_MAX:
-        raise click.UsageError(f"{keys:,} keys of {size:,} bytes exceed the limit of 1 GiB; reduce --keys or --size")
+        raise click.UsageError(
+            f"the benchmark data ({keys:,} keys of {size:,} bytes each) would exceed the limit of 1 GiB; reduce --keys"
+            " or --size"
+        )
     distribution = distribution or ("zipfian" if ycsb else "uniform")
     plan = BenchSettings(seconds, calls, rate, keys, size, reads / 100, distribution)
     prefix = f"vaultdb-bench/{uuid.uuid4().hex}/"

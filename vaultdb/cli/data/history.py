@@ -59,7 +59,9 @@ def history(
         changes = client.changes(prefix, from_revision=first, to_revision=last, limit=limit)
         _show_changes(changes, as_csv=as_csv, as_json=as_json, as_hex=as_hex)
     elif prefix is not None or not words or words[:-1] not in ((), ("purge",)):
-        raise click.UsageError("Specify KEY, `purge KEY` or --prefix TEXT, as in `vaultdb history price`.")
+        raise click.UsageError(
+            "Use `vaultdb history KEY`, `vaultdb history --prefix TEXT` or `vaultdb history purge KEY`."
+        )
     elif as_csv or first is not None or last is not None:
         raise click.UsageError("--from, --to and --csv require --prefix.")
     elif len(words) == 1:
@@ -221,7 +223,9 @@ def revert(
         )
     if not yes:
         if not is_interactive():
-            raise click.UsageError("a revert requires --yes if standard input is not a terminal")
+            raise click.UsageError(
+                "cannot ask for confirmation, because standard input is not a terminal; use --yes to revert the keys"
+            )
         click.confirm(f"Change {len(preview.differences)} keys?", abort=True)
     click.echo(client.revert(preview) if len(steps) == 1 else _revert_in_steps(client, steps))
 

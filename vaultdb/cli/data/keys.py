@@ -185,7 +185,9 @@ def _confirm(client: Client[bytes], prefix: str | None, yes: bool) -> None:
     if yes:
         return
     if not is_interactive():
-        raise click.UsageError("deleting a range requires --yes if standard input is not a terminal")
+        raise click.UsageError(
+            "cannot ask for confirmation, because standard input is not a terminal; use --yes to delete the keys"
+        )
     count = sum(1 for _ in client.scan(prefix, keys_only=True, limit=_COUNTED_MAX + 1))
     number = f"more than {_COUNTED_MAX}" if count > _COUNTED_MAX else str(count)
     which = "all keys" if prefix is None else f"the keys that start with {prefix!r}"

@@ -50,7 +50,9 @@ def parse(text: str) -> ParsedTxn:
                 continue
             if words[0] == "if":
                 if transaction.then or transaction.otherwise:
-                    raise click.UsageError("every `if` must come before the first operation")
+                    raise click.UsageError(
+                        "all `if` conditions must come before the first operation of the transaction"
+                    )
                 transaction.compare.append(_comparison(words[1:]))
             else:
                 actions.append(_action(words))

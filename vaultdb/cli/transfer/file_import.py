@@ -86,8 +86,8 @@ def _write(
         )
         if before.is_expired:
             raise UnreadableFile(
-                f"{interrupted}, and is too old to resume without the risk of overwriting newer values; use --restart"
-                " to write all rows again"
+                f"{interrupted}. It is too old to resume safely. Use --restart to import all rows again, which"
+                " overwrites any newer values"
             )
         raise UnreadableFile(f"{interrupted}: continue with --resume, or start from the beginning with --restart")
     if resume and before is None:

@@ -162,7 +162,7 @@ def export_file(
 
     kind = file_export.target_format(file, kind)
     if kind != "csv" and (columns or is_base64 or delimiter or keys or coding != "utf-8"):
-        raise click.UsageError("--encoding, --delimiter, --key, --columns and --base64 are only for CSV.")
+        raise click.UsageError("--encoding, --delimiter, --key, --columns and --base64 are valid only for CSV files.")
     if columns and is_base64:
         raise click.UsageError("--columns and --base64 cannot be combined.")
     if timeline is not None and archive is None:

@@ -57,10 +57,10 @@ class ConfigSource:
         )
         address = next((address for address in loaded.nodes if address.name == name), None)
         if address is None:
-            raise ConfigInvalid(str(path), [f"this file no longer defines the node {name}"])
+            raise ConfigInvalid(str(path), [f"the configuration no longer defines the node {name}"])
         if changed := _cluster_wide_changes(running, loaded):
-            advice = "such changes cannot be applied to a single node, so stop the cluster and start it again"
-            raise ConfigInvalid(str(path), [f"this file has changes to {', '.join(changed)}; {advice}"])
+            advice = "to apply them, stop the cluster and start it again"
+            raise ConfigInvalid(str(path), [f"cluster-wide settings have changed ({', '.join(changed)}); {advice}"])
         node = memory.fit_to_memory(loaded, nodes=len(running.nodes)).node(address.id)
         preflight.check_keys(node)
         return node

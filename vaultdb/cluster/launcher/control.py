@@ -107,7 +107,7 @@ def send_command(
             connection.sendall(json.dumps({"command": command, "node": node, "settings": settings}).encode() + b"\n")
             answer = json.loads(_read_line(connection))
         except FileNotFoundError as error:
-            raise Unavailable("no launcher is running here; start the cluster first") from error
+            raise Unavailable("no launcher is running here; start the cluster with `vaultdb start`") from error
         except ConnectionRefusedError as error:
             raise Unavailable("the launcher is no longer running; start the cluster first") from error
         except (OSError, ValueError) as error:
@@ -123,5 +123,5 @@ def _read_line(connection: socket.socket) -> bytes:
         part = connection.recv(_LINE_BYTES_MAX)
         line += part
         if not part or len(line) > _LINE_BYTES_MAX:
-            raise ValueError("the message on the launcher's control socket is incomplete or too long")
+            raise ValueError(f"the connection was closed early, or the message is longer than {_LINE_BYTES_MAX} bytes")
     return line

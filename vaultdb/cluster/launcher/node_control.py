@@ -65,12 +65,12 @@ def restart(
         if observed.serves:
             return observed.role
         if observed.notice:
-            raise Unavailable(f"{node.name} is running, but the other nodes ignore it: {observed.notice}")
+            raise Unavailable(f"{node.name} is running, but the other nodes are ignoring it: {observed.notice}")
         if observed.failure:
             raise Unavailable(f"{node.name} failed: {observed.failure}; see `logs {node.name}`")
         if clock.ms_until(deadline_ns) <= 0:
             raise Unavailable(
                 f"{node.name} still does not serve requests after {START_DEADLINE_MS // 1000} s"
-                f" ({observed.not_ready_reason or observed.activity}). It will keep trying; see `logs {node.name}`"
+                f" ({observed.not_ready_reason or observed.activity}). It was left running; see `logs {node.name}`"
             )
         clock.sleep_ms(_POLL_MS)

@@ -114,7 +114,8 @@ def _read(certificate: Path, key: Path) -> tuple[x509.Certificate, ec.EllipticCu
         raise ConfigInvalid(str(error.filename), [f"the file cannot be read: {error.strerror}"]) from error
     except (ValueError, TypeError) as error:
         raise ConfigInvalid(
-            f"{certificate}, {key}", ["these files must be a certificate and its private key in PEM format"]
+            f"{certificate}, {key}",
+            ["cannot load the CA certificate and its private key; both must be unencrypted PEM files"],
         ) from error
     if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != authority.public_key():
         raise ConfigInvalid(str(key), [f"this private key does not match the certificate {certificate}"])

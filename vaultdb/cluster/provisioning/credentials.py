@@ -35,7 +35,11 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
     if not security.has_tls or not security.ca_file or not security.peers_file:
         advice = "`vaultdb config init --secure` creates a complete configuration"
         raise ConfigInvalid(
-            "security", [f"cert_file, key_file, ca_file and peers_file must all be set to create keys; {advice}"]
+            "security",
+            [
+                "cannot create certificates and keys unless cert_file, key_file, ca_file and peers_file are all set;"
+                f" {advice}"
+            ],
         )
     nodes = {node.name: node.host for node in config.nodes}
     if host is not None:
@@ -71,7 +75,9 @@ def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[st
     member_lines = [f"{row['name']} {known}" for row in members for known in row.get("public_keys", ())]
     if len(lines) == 1 and not member_lines:
         advice = "copy the file from another node, or run `vaultdb cluster upgrade` there, which shares the keys"
-        raise ConfigInvalid(str(path), [f"this file does not contain the public keys of the other nodes; {advice}"])
+        raise ConfigInvalid(
+            str(path), [f"the peers file does not contain the public keys of the other nodes; {advice}"]
+        )
     wanted = [*member_lines, f"{name} {key}"]
     if missing := [line for line in dict.fromkeys(wanted) if line not in lines]:
         write_public(path, "\n".join([*lines, *missing, ""]).encode())
@@ -101,7 +107,10 @@ def find_public_key(config: Config, name: str) -> str:
     path = Path(config.security.peers_file)
     if listed := read_keys(path).get(name):
         return encode_key(listed[-1])
-    raise ConfigInvalid(str(path), [f"this file contains no key for {name}; run this command on the host of {name}"])
+    raise ConfigInvalid(
+        str(path),
+        [f"the peers file contains no public key for {name}; run this command on the machine where {name} runs"],
+    )
 
 
 def add_authority(config: Config) -> Path:
