@@ -57,8 +57,8 @@ def create_blueprint(collector: Collector, logins: LoginSessions | None) -> Blue
         g.shows_keys = logins is not None or (hosts.is_loopback(request.remote_addr or "") and not is_proxied)
         if not g.shows_keys and request.endpoint != "keys.cluster_load":
             raise Forbidden(
-                "without tokens, the keys are shown only to browsers on the monitor's own machine;"
-                " `vaultdb config init --secure` sets up a cluster with tokens"
+                "authentication is disabled, so keys can be browsed only from the monitor's own machine; for remote"
+                " access, set up the cluster with `vaultdb config init --secure`"
             )
         g.token = _NO_TOKEN if logins is None else await logins.check(session_id())
         if slots.locked():
@@ -153,10 +153,12 @@ async def _forward(
         except NoAnswer as error:
             last_error = f"{node.address.name}: {error}"
             if method in ("PUT", "DELETE"):
-                raise Unknown(f"the outcome of the write is unknown; no response from {last_error}") from error
+                raise Unknown(
+                    f"the request to {node.address.name} failed ({error}); the write may or may not have been applied"
+                ) from error
         finally:
             client.close()
-    raise Unavailable(f"cannot reach any node (last tried {last_error})")
+    raise Unavailable(f"cannot reach any node; check that the cluster is running ({last_error})")
 
 
 def _client(collector: Collector, node: TrackedNode, timeout_ms: int) -> StatusClient:
@@ -203,5 +205,5 @@ def _log_time_ms(answer: Response) -> int:
         return int(json.loads(answer.body)["consensus"]["log_time_ms"])
     except (ValueError, KeyError, TypeError) as error:
         raise Unavailable(
-            "cannot compute the TTL of this key, because no node reports the log time; try again"
+            "cannot compute the TTL of this key because the cluster's current time is unavailable; try again"
         ) from error

@@ -24,7 +24,9 @@ def create_blueprint(logins: LoginSessions) -> Blueprint:
         """Take {"token": text}, and set the cookie that the other routes under /api require."""
         token = json_object().get("token")
         if not isinstance(token, str) or not token.isascii() or not token.isprintable() or not token.strip():
-            raise BadRequest('the request body must be {"token": text}, with a token of printable ASCII characters')
+            raise BadRequest(
+                'the request body must have a "token" field that is a non-empty string of printable ASCII characters'
+            )
         return with_cookie(await logins.log_in(token.strip()))
 
     @blueprint.post("/logout")

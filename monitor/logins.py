@@ -37,10 +37,11 @@ class LoginSessions:
         is_accepted = await self._check_token(token)
         if is_accepted is None:
             raise Unavailable(
-                "the token cannot be checked because no node responds; try again, or use the root token (keys/token)"
+                "cannot verify the token because no node is responding; try again, or use the root token (by default"
+                " in the file keys/token)"
             )
         if not is_accepted:
-            raise Forbidden('the nodes rejected this token; it must be valid and have the right "metrics"')
+            raise Forbidden('the nodes rejected this token: it is invalid or lacks the "metrics" right')
         name = secrets.token_urlsafe(32)
         self._sessions[name] = _Login(token, monotonic_ns())
         if len(self._sessions) > limits.LOGINS_MAX:

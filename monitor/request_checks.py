@@ -55,8 +55,8 @@ def require_same_site(config: Config) -> None:
     host = request.headers.get("Host", "")
     if not config.security.tokens and not _is_trusted_host(config, host):
         raise Forbidden(
-            f"the host name {shown(host)} is not trusted, because it could belong to another site;"
-            " use an IP address, localhost or a host name from the configuration"
+            f"the host name {shown(host)} is not trusted; open the monitor using an IP address, localhost or a host"
+            " name from the configuration"
         )
 
 

@@ -78,7 +78,7 @@ class SilenceApi:
             silenced = [silence.node for silence in self._silences.current]  # the node may have been removed since
             node = str(wanted["node"]) if wanted["node"] in silenced else self._node_name(wanted["node"])
             if not self._silences.end(node):
-                raise NotFound(f"there is no silence to end for {node or 'the whole cluster'}")
+                raise NotFound(f"there is no active alert silence for {node or 'the whole cluster'}")
             return
         node = self._node_name(wanted["node"])
         duration_ms, reason = wanted.get("duration_ms"), wanted.get("reason") or ""
@@ -99,7 +99,7 @@ class SilenceApi:
         for view in self._collector.nodes:
             if wanted in (view.address.name, str(view.address.id)):
                 return view.address.name
-        raise NotFound(f"there is no node {str(wanted)[:40]!r}; the cluster has {', '.join(names)}")
+        raise NotFound(f"there is no node {str(wanted)[:40]!r}; the nodes are {', '.join(names)}")
 
     async def _authenticate(self, right: str) -> str:
         """Check that the request's token has `right`, and return the token's name, or "" if the cluster requires no
@@ -131,8 +131,9 @@ class SilenceApi:
                 client.close()
             if right not in found.get("may", ()):
                 outage = "" if self._collector.leader else "; without a leader, only the root token keeps that right"
-                raise Forbidden(f'this token lacks the right "{right}"{outage}')
+                raise Forbidden(f'this token lacks the "{right}" right{outage}')
             return str(found.get("name"))
         raise Unavailable(
-            "the token cannot be checked because no node responds; try again, or use the root token (keys/token)"
+            "cannot verify the token because no node is responding; try again, or use the root token (by default in"
+            " the file keys/token)"
         )

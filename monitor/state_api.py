@@ -96,7 +96,9 @@ def create_blueprint(feed: StateFeed, logins: LoginSessions | None) -> Blueprint
     async def stream() -> Response:
         """Stream the changes after the position in Last-Event-ID or `since`."""
         if streams.locked():
-            raise Unavailable(f"the limit of {limits.STREAMS_MAX} open streams is reached; poll /api/state instead")
+            raise Unavailable(
+                f"too many event streams are open (the limit is {limits.STREAMS_MAX}); poll /api/state instead"
+            )
         since = feed.version_at(request.headers.get("Last-Event-ID") or request.args.get("since", ""))
         events = while_logged_in(feed.events(since), session_id())
         await streams.acquire()

@@ -55,7 +55,7 @@ _SETTLES_WITHIN_MS = 30_000
 _STOPS_WITHIN_MS = 10_000
 _POLL_MS = 20
 _RAW = (("Accept", "application/octet-stream"),)
-_OLDER_STATE_MESSAGE = "storage has applied index"
+_OLDER_STATE_MESSAGE = "the database is at log index"
 
 KINDS = {
     "log": ("log/*.log",),

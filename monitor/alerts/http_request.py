@@ -59,7 +59,7 @@ def url_of(url: str | None, url_file: str) -> str:
     try:
         return hosts.checked_url(read_secret(url_file, "URL"))
     except ValueError as error:
-        raise DeliveryFailed(f"the URL in {url_file} {error}") from error
+        raise DeliveryFailed(f"the URL in {url_file} is invalid: it {error}") from error
 
 
 def send_request(url: str, content: dict[str, Any] | None = None) -> None:
@@ -93,22 +93,23 @@ def send_request(url: str, content: dict[str, Any] | None = None) -> None:
             response = connection.getresponse()
             response.close()
     except TimeoutError as error:
-        raise DeliveryFailed(f"the receiver sent no answer within {_TIMEOUT_S:.0f} s{via}") from error
+        raise DeliveryFailed(f"the alert receiver did not respond within {_TIMEOUT_S:.0f} s{via}") from error
     except (OSError, UnicodeError) as error:  # UnicodeError means an invalid host name
         reason = tls.reason(error) if isinstance(error, OSError) else "the URL has an invalid host name"
         raise DeliveryFailed(reason[:1].lower() + reason[1:] + via) from error
     except http.client.HTTPException as error:
-        raise DeliveryFailed(f"the receiver's response is not valid HTTP{via}") from error
+        raise DeliveryFailed(f"the alert receiver's response is not valid HTTP{via}") from error
     finally:
         connection.close()
     status = response.status
     if 300 <= status < 400:
         raise DeliveryFailed(
-            f"the receiver returned a redirect (HTTP status {status}), which is not followed{via}", is_final=True
+            f"the alert receiver returned a redirect (HTTP status {status}){via}; configure the final URL instead",
+            is_final=True,
         )
     if not 200 <= status < 300:
         raise DeliveryFailed(
-            f"the receiver returned HTTP status {status}{via}",
+            f"the alert receiver returned HTTP status {status}{via}",
             is_final=status < 500 and status not in _RETRYABLE_STATUSES,
             retry_after_ms=_retry_after_ms(response.headers),
         )

@@ -58,7 +58,7 @@ class MailReceiver:
         settings = self._settings
         password = read_secret(settings.password_file, "password") if settings.user else ""
         if not (settings.user + password).isascii():
-            raise DeliveryFailed("the user and the password for the mail server must be ASCII")
+            raise DeliveryFailed("the user name and password for the mail server must contain only ASCII characters")
         server: smtplib.SMTP
         if settings.encryption == "tls":
             server = smtplib.SMTP_SSL(settings.host, settings.port, timeout=timeout_s, context=tls.Trust().context())

@@ -34,7 +34,7 @@ def proxy_for(scheme: str, host: str, port: int) -> HttpProxy | None:
             return None  # a proxy on another machine cannot reach this one's loopback
         if parts.scheme == "http" and parts.hostname:
             return HttpProxy(parts.hostname, parts.port or 80, _credentials(parts))
-    raise ValueError(f"the variable {name} must be a URL like http://proxy.example.com:3128")
+    raise ValueError(f"the environment variable {name} must be a URL like http://proxy.example.com:3128")
 
 
 def _variable(name: str) -> str:

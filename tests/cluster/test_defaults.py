@@ -73,7 +73,7 @@ def test_a_configuration_in_the_folder_is_used(run: Run, tmp_path: Path) -> None
     assert run("status").exit_code == 2
     path.unlink()
     path.symlink_to("nowhere.toml")
-    assert "config/local.toml: cannot be read" in run("status").stderr
+    assert "config/local.toml: the file cannot be read" in run("status").stderr
 
 
 def test_a_missing_home_directory_is_reported_with_a_remedy(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,7 +168,9 @@ def test_config_init_makes_a_secure_cluster_and_says_what_to_copy_where(run: Run
     for node in loaded.nodes:
         preflight.check_keys(loaded.node(node.id))
     (keys / "node1.peer-key").unlink()
-    with pytest.raises(ConfigInvalid, match=r"node1\.peer-key: cannot be read.*use `vaultdb config keys node1`"):
+    with pytest.raises(
+        ConfigInvalid, match=r"node1\.peer-key: the key file cannot be read.*use `vaultdb config keys node1`"
+    ):
         preflight.check_keys(loaded.node(1))
 
 

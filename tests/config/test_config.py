@@ -178,11 +178,11 @@ def test_relations_between_fields(tmp_path: Path, text: str, fault: str) -> None
 @pytest.mark.parametrize(
     ("content", "fault"),
     [
-        (b"a = = b", "is not valid TOML"),
+        (b"a = = b", "the file is not valid TOML"),
         (b"a = 1\r\nb = '\xe4'\r\n", "line 2 has a character that is not UTF-8 (0xe4); save the file as UTF-8"),
         (NODE.encode("utf-16"), "is encoded as UTF-16; save it as UTF-8, for example with `iconv -f UTF-16"),
         (NODE.encode("utf-16-le"), "is encoded as UTF-16"),
-        (None, "cannot be read"),
+        (None, "the file cannot be read"),
     ],
 )
 def test_a_file_that_cannot_be_read(tmp_path: Path, content: bytes | None, fault: str) -> None:
@@ -213,12 +213,12 @@ def test_a_file_is_read_as_editors_on_windows_write_it(tmp_path: Path) -> None:
 )
 def test_a_syntax_error_is_reported_with_its_line(tmp_path: Path, line: str, hint: str) -> None:
     (fault,) = faults(tmp_path, f"data_dir = 'd'\n{line}\n")
-    assert fault.startswith("is not valid TOML: ")
+    assert fault.startswith("the file is not valid TOML: ")
     assert fault.endswith(f"(at line 2, column {fault.partition('column ')[2].partition(')')[0]}): {line}; {hint}")
 
 
 def test_a_file_that_ends_too_soon_has_no_line_to_show(tmp_path: Path) -> None:
-    assert faults(tmp_path, "a = [1,") == ["is not valid TOML: Invalid value (at end of document)"]
+    assert faults(tmp_path, "a = [1,") == ["the file is not valid TOML: Invalid value (at end of document)"]
 
 
 def test_hosts_of_every_kind_become_addresses(tmp_path: Path) -> None:
@@ -411,7 +411,7 @@ def test_socket_paths_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 def test_unknown_node_id(tmp_path: Path) -> None:
-    with pytest.raises(ConfigInvalid, match="7 is not a member; the configuration lists only the ids 0, 1"):
+    with pytest.raises(ConfigInvalid, match="7 is not a member; the configured node ids are 0, 1"):
         load(tmp_path, NODE + SECOND).node(7)
 
 

@@ -464,7 +464,7 @@ def test_the_log_is_cut_once_every_member_has_it_and_storage_made_it_durable(clu
 
 
 def test_storage_that_holds_what_the_log_lacks_is_refused(cluster: Cluster) -> None:
-    with pytest.raises(CorruptData, match="storage has applied index 99"):
+    with pytest.raises(CorruptData, match="the database is at log index 99"):
         cluster.members[0].driver.on_storage([ipc.SUBSCRIBE, 1, 99, 99, 0, 0])
 
 

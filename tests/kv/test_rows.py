@@ -61,9 +61,9 @@ def test_a_damaged_reply_raises_only_corrupt_data(result: list[object], data: st
 
 
 def test_rows_of_a_wrong_size_are_corrupt_data() -> None:
-    with pytest.raises(CorruptData, match="5 numbers, but found 31 bytes"):
+    with pytest.raises(CorruptData, match="40 bytes, but found 31 bytes"):
         rows.parse_lease(b"x" * 31)
-    with pytest.raises(CorruptData, match="3 numbers, but found 25 bytes"):
+    with pytest.raises(CorruptData, match="24 bytes, but found 25 bytes"):
         rows.parse_session(b"x" * 25)
 
 

@@ -130,7 +130,7 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
 @pytest.mark.parametrize(
     ("body", "code", "message"),
     [
-        ({"node": "node9", "duration_ms": HOUR_MS}, 404, "there is no node 'node9'; the cluster has node0"),
+        ({"node": "node9", "duration_ms": HOUR_MS}, 404, "there is no node 'node9'; the nodes are node0"),
         ({"node": "node0", "duration_ms": 1}, 400, "the duration of a silence must be between 1 minute and 7 days"),
         (
             {"node": None, "duration_ms": limits.SILENCE_MS_MAX + 1},
@@ -196,7 +196,7 @@ def test_silencing_requires_a_token_with_the_members_permission(store: MonitorSt
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
     assert client.request("GET", authorization="Bearer vault_some")[0] == 200
     code, problem = client.request("POST", order, authorization="Bearer vault_some", **JSON)
-    assert (code, problem["detail"].partition(";")[0]) == (403, 'this token lacks the right "members"')
+    assert (code, problem["detail"].partition(";")[0]) == (403, 'this token lacks the "members" right')
     assert client.request("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
     node.raw = (200, b'{"name": "ann", "may": ["members"]}')
     assert client.request("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"

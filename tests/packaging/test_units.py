@@ -94,7 +94,7 @@ def test_the_command_line_is_understood(unit: str, node: str, tmp_path: Path) ->
     command = [sys.executable, "-c", "from vaultdb.cli import main; main()", *arguments]
     refused = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True)
     assert refused.returncode == USAGE
-    assert refused.stderr == f"Error: {missing}: cannot be read: No such file or directory\n"
+    assert refused.stderr == f"Error: {missing}: the file cannot be read: No such file or directory\n"
 
 
 def test_a_nodes_environment_variables_are_not_configuration_errors() -> None:

@@ -68,7 +68,7 @@ class TestWhenAChangeMayBegin:
             cluster.tick(0)
         cluster.settle(only=not_append)
         assert (cluster[0].role, cluster[0].commit_index) == (Role.LEADER, 0)
-        with pytest.raises(ChangeRefused, match="committed nothing in its term yet"):
+        with pytest.raises(ChangeRefused, match="only just elected"):
             cluster[0].propose_membership([remove(2)])
         cluster.heartbeat(0)
         cluster.change(0, remove(2))
@@ -814,7 +814,7 @@ class TestJoint:
         assert cluster[0].leave_joint() == (1, 3)
         cluster.settle()
         assert cluster[0].membership == Membership((0, 1))
-        with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
+        with pytest.raises(ChangeRefused, match="no change of voters"):
             cluster[0].leave_joint()
 
     def test_all_members_can_be_replaced(self) -> None:

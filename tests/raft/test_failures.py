@@ -851,5 +851,5 @@ def test_two_leaders_in_a_term_are_a_broken_invariant() -> None:
 def test_a_leader_that_lacks_a_committed_entry_is_a_broken_invariant() -> None:
     cluster = Cluster()
     cluster[0].step(Append(1, 0, 1, 0, 0, 2, entries(1, 1, 1)))
-    with pytest.raises(BrokenInvariant, match="term 2 for index 2, where an entry of term 1 is already"):
+    with pytest.raises(BrokenInvariant, match=r"committed log entry 2 \(stored term 1, received term 2"):
         cluster[0].step(Append(2, 0, 2, 0, 0, 0, entries(1, 1, 2)))

@@ -122,9 +122,9 @@ def test_joint_changes_that_are_refused() -> None:
     ):
         with pytest.raises(ChangeRefused, match=reason):
             enter_joint(current, changes(text))
-    with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
+    with pytest.raises(ChangeRefused, match="no change of voters"):
         leave_joint(THREE)
-    with pytest.raises(ChangeRefused, match="cannot leave joint consensus"):
+    with pytest.raises(ChangeRefused, match="no change of voters"):
         leave_joint(leave_joint(joint))
 
 
@@ -135,9 +135,9 @@ def test_joint_changes_that_are_refused() -> None:
         (Membership((), (0, 1)), "no voter"),
         (Membership((0, 1), learners=(1,)), r"nodes \(1,\) cannot be both voters and learners"),
         (Membership((0,), (1,), (1,)), r"nodes \(1,\) cannot be both voters and learners"),
-        (Membership((0,), learners_next=(1,)), "marked for demotion"),
-        (Membership((0, 1), (0, 1), (), (1,)), "marked for demotion"),
-        (Membership((0,), auto_leave=True), "cannot leave joint consensus"),
+        (Membership((0,), learners_next=(1,)), "cannot demote nodes"),
+        (Membership((0, 1), (0, 1), (), (1,)), "cannot demote nodes"),
+        (Membership((0,), auto_leave=True), "no change of voters"),
     ],
     ids=str,
 )

@@ -120,9 +120,11 @@ def _read(path: Path) -> dict[str, Any]:
         text = _text_of(path)
         tree = tomllib.loads(text)
     except OSError as error:
-        raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
+        raise ConfigInvalid(str(path), [f"the file cannot be read: {error.strerror}"]) from error
     except tomllib.TOMLDecodeError as error:
-        raise ConfigInvalid(str(path), [f"is not valid TOML: {error}{_typo_hint(text, str(error))}"]) from error
+        raise ConfigInvalid(
+            str(path), [f"the file is not valid TOML: {error}{_typo_hint(text, str(error))}"]
+        ) from error
     directory = _directory_of(path)
     data_dir = tree.setdefault("data_dir", "data")
     if isinstance(data_dir, str):

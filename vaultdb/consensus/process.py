@@ -207,7 +207,9 @@ class ConsensusProcess:
         if self._writer.fd in ready:
             self._driver.on_durable(self._writer.completions())
         elif self._writer.busy_ms(now_ns) > self._stall_timeout_ms:
-            raise IoFailed(f"the log's disk has not completed a write for {self._stall_timeout_ms} ms")
+            raise IoFailed(
+                f"a write to the Raft log has not completed within {self._stall_timeout_ms} ms; check the disk"
+            )
         self._scrub.check()
         for frame in frames:
             self._driver.on_frame(frame, now_ns)

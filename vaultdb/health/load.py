@@ -96,10 +96,12 @@ async def fetch(client: StatusClient) -> LoadReport:
         return parse(await client.get_json("/load", bytes_max=_BYTES_MAX))
     except NoAnswer as error:
         if error.status == 404:
-            raise NoAnswer("the node's release does not report load statistics", status=error.status) from error
+            raise NoAnswer(
+                "the node runs an older release that does not report load statistics", status=error.status
+            ) from error
         raise
     except ValueError as error:
-        raise NoAnswer("the response is not a valid load report") from error
+        raise NoAnswer("the node's response to GET /load does not contain valid load statistics") from error
 
 
 def merge(reports: Sequence[LoadReport]) -> _Row:

@@ -156,7 +156,9 @@ class NodeStatus:
 def parse_status(raw: object) -> NodeStatus:
     """Parse a decoded /status. Raises ValueError unless it is an object with at least one typical field."""
     if not isinstance(raw, dict) or not ({"role", "term", "node", "consensus"} & raw.keys()):
-        raise ValueError("the response is not a valid node status")
+        raise ValueError(
+            "the response to GET /status is not a valid node status; check that the address belongs to a VaultDB node"
+        )
     return NodeStatus(Status.from_json(_bounded(raw)))
 
 

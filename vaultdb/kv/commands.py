@@ -396,8 +396,7 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
     _check_integer("limit", limit, 1)
     if limit > limits.COMMAND_OPERATIONS_MAX:
         raise TooLarge(
-            f"cannot delete with a limit of {limit}: at most {limits.COMMAND_OPERATIONS_MAX} keys can be deleted at"
-            " once"
+            f"the limit {limit} is too high: at most {limits.COMMAND_OPERATIONS_MAX} keys can be deleted at once"
         )
     return DeleteRange(DELETE_RANGE, start, end or limits.KEYS_END, limit)
 
@@ -458,7 +457,7 @@ def check_tape_prefix(prefix: bytes) -> None:
     a key made of the prefix and a number would be too long.
     """
     if not prefix:
-        raise BadRequest("the prefix is empty; the prefix of a tape must have at least one byte")
+        raise BadRequest("the tape prefix is empty; specify the key prefix under which the entries are stored")
     if len(prefix) > limits.TAPE_PREFIX_BYTES_MAX:
         limit = f"the limit is {limits.TAPE_PREFIX_BYTES_MAX}, which leaves room for the entry number"
         message = f"the prefix {shown(prefix)} has {len(prefix)} bytes; {limit}"
@@ -476,7 +475,7 @@ def _check_ranges(ranges: int, keys: int) -> None:
     if ranges > RANGES_MAX:
         raise TooLarge(f"the transaction compares {ranges} ranges; the limit is {RANGES_MAX}")
     if keys > RANGE_KEYS_MAX:
-        raise TooLarge(f"the ranges that the transaction compares contain {keys} keys; the limit is {RANGE_KEYS_MAX}")
+        raise TooLarge(f"the transaction's range comparisons cover {keys} keys; the limit is {RANGE_KEYS_MAX}")
 
 
 def _decimal_text(name: str, amount: Amount) -> bytes:
@@ -525,7 +524,7 @@ def _check_lease(lease: int) -> None:
 
 def _check_session(session: bytes) -> None:
     if not 1 <= len(session) <= limits.SESSION_BYTES_MAX:
-        raise BadRequest(f"the session id has {len(session)} bytes; it must have 1 to {limits.SESSION_BYTES_MAX}")
+        raise BadRequest(f"the session id must be 1 to {limits.SESSION_BYTES_MAX} bytes long, not {len(session)}")
 
 
 def _check_relation(relation: int) -> None:

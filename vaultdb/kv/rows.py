@@ -207,7 +207,7 @@ def parse_formats(value: bytes | None) -> Versions:
     try:
         return versions.in_use(json.loads(value))
     except ValueError as error:
-        raise CorruptData(f"the record of the active format versions cannot be read: {value[:100]!r}") from error
+        raise CorruptData(f"the format versions stored in the database are damaged: found {value[:100]!r}") from error
 
 
 def parse_number(value: bytes | None) -> int:
@@ -277,7 +277,10 @@ def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[
 
 def _numbers(value: bytes, expected: int) -> list[int]:
     if len(value) != expected * NUMBER_BYTES:
-        raise CorruptData(f"an internal record is damaged: expected {expected} numbers, but found {len(value)} bytes")
+        raise CorruptData(
+            f"an internal database record is damaged: expected {expected * NUMBER_BYTES} bytes, but found {len(value)}"
+            " bytes"
+        )
     return [
         int.from_bytes(value[offset : offset + NUMBER_BYTES], "big") for offset in range(0, len(value), NUMBER_BYTES)
     ]

@@ -21,7 +21,7 @@ def check_may_begin(log: RaftLog, replication: Replication) -> None:
     majorities.
     """
     if not replication.has_term_commit:
-        raise ChangeNotYet("cannot change the membership: the leader has committed nothing in its term yet; try again")
+        raise ChangeNotYet("cannot change the membership yet, because the leader was only just elected; try again")
     if log.membership_index > log.commit_index:
         raise ChangeNotYet(
             f"the previous membership change, at log index {log.membership_index}, is not committed yet; try again"

@@ -38,8 +38,8 @@ class RaftLog:
         commit = restored.hard_state.commit
         if not 0 <= restored.base_index <= restored.last_index or commit > restored.last_index:
             raise CorruptData(
-                f"the stored log is inconsistent: it ends at index {restored.last_index}, but has base index"
-                f" {restored.base_index} and commit index {commit}"
+                f"the stored log is inconsistent: it ends at index {restored.last_index}, but is recorded as committed"
+                f" up to index {commit} and compacted up to index {restored.base_index}"
             )
         if restored.last_term > restored.hard_state.term:
             raise CorruptData(

@@ -96,9 +96,7 @@ def simple(current: Membership, changes: Sequence[Change]) -> Membership:
     changed = _changed(current, changes)
     changed = changed._replace(learners=_ordered({*changed.learners, *changed.learners_next}), learners_next=())
     if len({*current.voters} ^ {*changed.voters}) > 1:
-        raise ChangeRefused(
-            "cannot change more than one voter at once without joint consensus; change them one at a time"
-        )
+        raise ChangeRefused("cannot change more than one voter at once; change them one at a time")
     return checked(changed)
 
 
@@ -119,7 +117,7 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
 def leave_joint(current: Membership) -> Membership:
     """Return the simple membership that follows the joint membership `current`."""
     if not current.is_joint:
-        raise ChangeRefused("cannot leave joint consensus: no change of voters is in progress")
+        raise ChangeRefused("cannot complete the membership change: no change of voters is in progress")
     learners = _ordered({*current.learners, *current.learners_next})
     return checked(
         current._replace(outgoing=(), learners=learners, learners_next=(), auto_leave=False),
@@ -140,11 +138,10 @@ def checked(membership: Membership) -> Membership:
         raise ChangeRefused(f"nodes {_ordered({*learners} & {*voters, *outgoing})} cannot be both voters and learners")
     if not {*learners_next} <= {*outgoing} - {*voters}:
         raise ChangeRefused(
-            f"invalid membership: nodes {learners_next} are marked for demotion, but not all of them are outgoing"
-            " voters"
+            f"cannot demote nodes {learners_next}: each must be a voter before the membership change and not after it"
         )
     if auto_leave and not outgoing:
-        raise ChangeRefused("cannot leave joint consensus: no change of voters is in progress")
+        raise ChangeRefused("cannot complete the membership change: no change of voters is in progress")
     return membership
 
 
@@ -187,7 +184,7 @@ def decode(payload: bytes) -> Membership:
     except (ValueError, TypeError, AttributeError, KeyError) as error:
         raise CorruptData(f"a membership entry in the log cannot be decoded: {error!r}") from error
     if fields or type(auto_leave) is not bool or type(context) is not str:
-        raise CorruptData("a membership entry in the log is malformed or has an unsupported format version")
+        raise CorruptData("a membership entry in the log is damaged or was written by an incompatible VaultDB release")
     return Membership(**sets, auto_leave=auto_leave, context=context)
 
 

@@ -255,7 +255,7 @@ class RaftNode:
         if protocol.rounds is not None:
             protocol.enqueue_read(self.id, context)
         elif protocol.leader == NOBODY:
-            raise NotLeader("no leader is known")
+            raise NotLeader("cannot serve the read because no leader is known; try again")
         else:
             protocol.forwarded_reads.add(context, protocol.ticks)
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))

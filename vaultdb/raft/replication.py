@@ -430,9 +430,8 @@ def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | 
         skipped = commit - previous
         if len(entries) >= skipped and entries[skipped - 1].term != log.term(commit):
             raise BrokenInvariant(
-                f"internal error: leader {append.src} of term {append.term} sent an entry of term"
-                f" {entries[skipped - 1].term} for index {commit}, where an entry of term {log.term(commit)} is"
-                " already committed"
+                f"internal error: leader {append.src} (term {append.term}) tried to overwrite committed log entry"
+                f" {commit} (stored term {log.term(commit)}, received term {entries[skipped - 1].term})"
             )
         entries = entries[skipped:]
         previous = commit

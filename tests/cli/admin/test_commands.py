@@ -204,10 +204,10 @@ def test_a_bad_configuration_is_refused_with_all_its_errors(cluster: LaunchedClu
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        ("start --config nowhere.toml", "nowhere.toml: cannot be read: No such file or directory"),
+        ("start --config nowhere.toml", "nowhere.toml: the file cannot be read: No such file or directory"),
         ("start --nodes 9", "--nodes 9: must be from 1 to 3, the number of nodes in the file"),
         ("start --set raft.nothing=1", "raft.nothing: unknown field (value 1), from --set raft.nothing=1"),
-        ("node --id 9", "9 is not a member; the configuration lists only the ids 0, 1, 2"),
+        ("node --id 9", "9 is not a member; the configured node ids are 0, 1, 2"),
         ("node", "Missing option '--id'"),
         ("kill node1 kernel", "'kernel' is not one of"),
         ("dance", "No such command 'dance'"),

@@ -231,11 +231,13 @@ def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
         PeerKeys(nodes.config.node(0))
     peers.write_text(right)
     secret.write_text("secret")
-    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: the file must hold a key of 32 bytes") as result:
+    with pytest.raises(
+        ConfigInvalid, match=r"node0\.peer-key: the key file must contain a base64-encoded key of 32 bytes"
+    ) as result:
         PeerKeys(nodes.config.node(0))
     assert "secret" not in str(result.value)
     secret.unlink()
-    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: cannot be read: No such file"):
+    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: the key file cannot be read: No such file"):
         PeerKeys(nodes.config.node(0))
 
 

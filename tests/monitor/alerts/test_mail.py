@@ -194,6 +194,6 @@ def test_a_password_that_cannot_be_sent_is_reported(mail_server: Start, tmp_path
     password.touch(0o600)
     password.write_text("pässword")
     server = mail_server()
-    with pytest.raises(DeliveryFailed, match="must be ASCII"):
+    with pytest.raises(DeliveryFailed, match="only ASCII characters"):
         mail_over(server, encryption="starttls", user="vaultdb", password_file=str(password)).send(begun())
     assert server.commands == []

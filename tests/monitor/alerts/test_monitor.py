@@ -107,7 +107,7 @@ def test_each_receiver_is_tried(receiver: WebReceiver, mail_server: Callable[...
     broken.stop()
     assert done.stdout.splitlines() == [
         "webhook 1 (json): arrived",
-        "webhook 2 (slack): did not arrive: the receiver returned HTTP status 404",
+        "webhook 2 (slack): did not arrive: the alert receiver returned HTTP status 404",
         "mail to a@example.com: arrived",
     ]
     assert done.returncode == 1

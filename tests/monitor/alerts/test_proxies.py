@@ -52,7 +52,7 @@ def test_a_refusal_names_the_proxy_without_its_password(receiver: WebReceiver, m
         send_request(url)
     for wrong in ("socks5://ann:s3cret@127.0.0.1:1", "http://ann:s3cret@127.0.0.1:port"):
         monkeypatch.setenv("https_proxy", wrong)
-        with pytest.raises(DeliveryFailed, match=r"^the variable https_proxy must be a URL like [^@]*$"):
+        with pytest.raises(DeliveryFailed, match=r"^the environment variable https_proxy must be a URL like [^@]*$"):
             send_request(url)
 
 

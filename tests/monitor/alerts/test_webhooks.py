@@ -70,10 +70,10 @@ def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebRecei
 @pytest.mark.parametrize(
     ("status", "is_final", "reason"),
     [
-        (307, True, "the receiver returned a redirect (HTTP status 307), which is not followed"),
-        (404, True, "the receiver returned HTTP status 404"),
-        (429, False, "the receiver returned HTTP status 429"),
-        (503, False, "the receiver returned HTTP status 503"),
+        (307, True, "the alert receiver returned a redirect (HTTP status 307); configure the final URL instead"),
+        (404, True, "the alert receiver returned HTTP status 404"),
+        (429, False, "the alert receiver returned HTTP status 429"),
+        (503, False, "the alert receiver returned HTTP status 503"),
     ],
 )
 def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: bool, reason: str) -> None:
@@ -123,7 +123,7 @@ def test_a_url_may_come_from_a_file(receiver: WebReceiver, tmp_path: Path) -> No
     file.chmod(0o644)
     assert "chmod 600" in fault()
     file.chmod(0o600)
-    assert fault().startswith(f"the URL in {file} must be a URL like")
+    assert fault().startswith(f"the URL in {file} is invalid: it must be a URL like")
     assert "s3cret" not in fault()
     file.write_text(f"{receiver.url}/services/s3cret\n")
     webhook.send(begun())

@@ -16,7 +16,7 @@ FOLLOWERS = (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE)
 
 # Symptoms that several bugs share, as regular expressions for the checkers' messages.
 STALE = r"was committed when it was asked|stale:|not linearizable"
-LOST = r"without the committed|committed at|is durable on|where an entry|below the commit index|applied b|has term"
+LOST = r"without the committed|committed at|is durable on|to overwrite|below the commit index|applied b|has term"
 TWO_LEADERS = r"has two leaders|wrote \d+/\d+ as"
 """Two leaders in one term. The second leader's entries may be detected before its leadership is."""
 TWICE = r"and again at"

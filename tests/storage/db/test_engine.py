@@ -168,7 +168,7 @@ def test_a_newer_format_is_refused_and_named(tmp_path: Path) -> None:
     engine._db.put(b"\x00format", b"\x00\x00\x00\x07", engine._write_options)
     engine.flush()
     engine.close()
-    with pytest.raises(CorruptData, match="format version 7; this release supports 2"):
+    with pytest.raises(CorruptData, match="format version 7, but this release uses version 2"):
         open_engine(tmp_path / "db")
     with pytest.raises(CorruptData):  # The first failure released the lock.
         open_engine(tmp_path / "db")

@@ -75,7 +75,7 @@ def test_nothing_is_read_beyond_the_limit(tmp_path: Path) -> None:
 
 
 def test_a_gap_is_an_error(tmp_path: Path) -> None:
-    with pytest.raises(CorruptData, match="lacks the entries 2 to 3"):
+    with pytest.raises(CorruptData, match="entries 2 to 3 are missing"):
         replayed(tmp_path, Until(), [(1, LOG[0]), (4, LOG[3])])
 
 

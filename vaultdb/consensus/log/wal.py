@@ -219,8 +219,8 @@ class WriteAheadLog:
                     for _, (term, kind, offset, length, crc) in locations:
                         payload = os.pread(file.fileno(), length, offset)
                         if len(payload) != length or fmt.crc_of(payload) != crc:
-                            fault = f"is damaged at offset {offset}: the record differs from what was written"
-                            raise CorruptData(f"log segment {number} {fault}")
+                            fault = "the record differs from what was written"
+                            raise CorruptData(f"log segment {number} is damaged at offset {offset}: {fault}")
                         found.append(Entry(term, first + len(found), kind, payload))
             except OSError as error:
                 raise IoFailed(f"log segment {number} cannot be read: {error.strerror}") from error
@@ -285,8 +285,8 @@ class WriteAheadLog:
         if not self.base_index < first_index <= self.last_index + 1:
             fault = _ReachesBelowBase if first_index <= self.base_index else CorruptData
             raise fault(
-                f"log segment {segment.header.number} is out of sequence: it continues at index {first_index}, but an"
-                f" index from {self.base_index + 1} to {self.last_index + 1} was expected"
+                f"log segment {segment.header.number} is out of sequence: found entry {first_index}, but expected an"
+                f" entry between {self.base_index + 1} and {self.last_index + 1}"
             )
         segment.overwrites_base |= first_index <= segment.header.base_index
         self._memberships.replace(first_index, memberships)
@@ -346,8 +346,8 @@ class WriteAheadLog:
         log_ids = {header.log_id for header, _ in headers.values() if header.version != fmt.VERSION_1}
         if len(log_ids) > 1:
             raise CorruptData(
-                f"the log in {self._directory} cannot be used: its segments come from {len(log_ids)} different logs of"
-                " this node"
+                f"the log in {self._directory} mixes segment files from {len(log_ids)} different logs, possibly because"
+                " old files were copied into it; run `vaultdb rebuild` to recover this node"
             )
         self.log_id = log_ids.pop() if log_ids else new_log_id()
         self._read_segments(headers)

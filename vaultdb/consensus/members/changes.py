@@ -55,7 +55,7 @@ def plan(
     changes: list[Change] = []
     for fields in argument:
         if not isinstance(fields, dict):
-            raise BadRequest("each membership change must be an object")
+            raise BadRequest("each membership change must be a JSON object")
         if fields.get("change") == _ADD:
             node, member = _new_member(fields, membership, roster)
             if node in listed and listed[node] != member._replace(keys=()):
@@ -131,8 +131,8 @@ def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
     if kind is None or type(node) is not int or set(fields) != {"change", "id"}:
         raise BadRequest(
-            f'invalid membership change {dict(fields)!r}: "change" must be "{_ADD}" or one of {", ".join(_KINDS)}; the'
-            ' latter take only an integer "id"'
+            f'invalid membership change {dict(fields)!r}: to promote, demote or remove a member, send only "change" and'
+            f' an integer "id"; to add one, set "change" to "{_ADD}"'
         )
     if node not in membership.nodes:
         raise NotFound(f"node {node} is not a member; the members are {list(membership.nodes)}")

@@ -270,7 +270,9 @@ def decode(frame: bytes) -> PeerFrame:
     """Decode a frame. Raises BadRequest if any part of it is malformed."""
     envelope = unpack(frame)
     if not _fits(envelope, _ENVELOPE_TYPES) or not versions.FIRST.peers <= envelope[0] <= versions.NEWEST.peers:
-        raise BadRequest("a message from a peer is malformed or has an unsupported format version")
+        raise BadRequest(
+            "cannot decode a message from another node; check that all nodes run compatible VaultDB releases"
+        )
     return PeerFrame(Sender._make([*envelope[1:8], envelope[0]]), envelope[8], [_item(item) for item in envelope[9]])
 
 
@@ -280,7 +282,7 @@ def _fits(value: Any, types: tuple[type, ...]) -> bool:
 
 def _item(item: Any) -> PeerItem:
     if not isinstance(item, list) or not item or type(item[0]) is not int:
-        raise BadRequest("a message from a peer is malformed: each item must be an array that begins with its type")
+        raise BadRequest("received a malformed Raft message from another node: the message type is missing")
     kind, fields = item[0], item[1:]
     if 0 <= kind < len(KINDS) and KINDS[kind] is not InstallSnapshot and _fits(fields, _FIELD_TYPES[kind]):
         if KINDS[kind] is Append:
@@ -288,7 +290,7 @@ def _item(item: Any) -> PeerItem:
         return KINDS[kind](*fields)
     if kind in _OTHERS and _fits_other(kind, fields):
         return _OTHERS[kind][0](*fields)
-    raise BadRequest(f"a message from a peer contains a malformed item of type {kind}")
+    raise BadRequest(f"received a malformed Raft message (type {kind}) from another node")
 
 
 def _fits_other(kind: int, fields: list[Any]) -> bool:

@@ -176,7 +176,7 @@ def read_keys(path: Path) -> dict[str, tuple[bytes, ...]]:
             faults.append(f"line {number} must contain a node name and a public key")
     if faults or not found:
         raise ConfigInvalid(
-            str(path), faults or ["the file has no keys; add a line with the name and public key of each node"]
+            str(path), faults or ["the file lists no public keys; add one line per node, with its name and public key"]
         )
     return found
 
@@ -197,7 +197,7 @@ def _read_text(path: Path) -> str:
     try:
         return path.read_text(encoding="utf-8")
     except OSError as error:
-        raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
+        raise ConfigInvalid(str(path), [f"the key file cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
         raise ConfigInvalid(str(path), ["the key file is not a UTF-8 text file"]) from error
 
@@ -206,7 +206,7 @@ def _parse_key(text: str, source: str) -> bytes:
     try:
         return _decode_key(text)
     except ValueError as error:
-        raise ConfigInvalid(source, [f"the file must hold a key of {KEY_BYTES} bytes, encoded in base64"]) from error
+        raise ConfigInvalid(source, [f"the key file must contain a base64-encoded key of {KEY_BYTES} bytes"]) from error
 
 
 def _decode_key(text: str) -> bytes:
@@ -216,5 +216,5 @@ def _decode_key(text: str) -> bytes:
     except binascii.Error as error:
         raise ValueError(str(error)) from error
     if len(key) != KEY_BYTES:
-        raise ValueError(f"the key is {len(key)} bytes long, but must be {KEY_BYTES} bytes")
+        raise ValueError(f"a node's public or secret key must be {KEY_BYTES} bytes long, not {len(key)}")
     return key

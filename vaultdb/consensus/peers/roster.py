@@ -123,7 +123,7 @@ def parse(context: str) -> Roster:
         raise CorruptData(f"a member list in the log cannot be decoded: {error!r}") from error
     types = (type(cluster_id), type(next_id), *map(type, retired))
     if fields or not cluster_id or types != (str, int, *[str] * len(retired)):
-        raise CorruptData("a member list in the log is malformed or has an unsupported format version")
+        raise CorruptData("a member list in the log is damaged or was written by an incompatible VaultDB release")
     return Roster(cluster_id, next_id, members, retired, in_use)
 
 

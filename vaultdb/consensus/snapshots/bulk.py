@@ -135,7 +135,7 @@ class BulkConnection:
         try:
             answer = decode_answer(frames)
         except BadRequest as error:
-            raise BulkFailed(str(error)) from error
+            raise BulkFailed(f"the snapshot transfer from node {self._source.peer} failed: {error}") from error
         if answer.snapshot != self._source.snapshot:
             return None
         if isinstance(answer, SnapshotGone):

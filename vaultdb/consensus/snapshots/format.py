@@ -79,4 +79,6 @@ def decode_answer(frames: list[bytes]) -> Piece | SnapshotGone:
         case [[version, kind, str(snapshot)], []] if version == VERSION and kind == GONE:
             return SnapshotGone(snapshot)
         case _:
-            raise BadRequest("a reply in a snapshot transfer is malformed or has an unsupported format version")
+            raise BadRequest(
+                "cannot decode the received snapshot data; check that all nodes run compatible VaultDB releases"
+            )

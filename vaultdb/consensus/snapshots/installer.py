@@ -79,7 +79,7 @@ class SnapshotInstaller:
             return True
         if applied_index > last or not self._request_install():
             raise CorruptData(
-                f"storage has applied index {applied_index}, but the log holds entries {base + 1} to {last}: either"
+                f"the database is at log index {applied_index}, but the log holds entries {base + 1} to {last}: either"
                 " the database or the log was lost or replaced"
             )
         return False

@@ -69,10 +69,7 @@ class WriteThrottle:
     def _handle_background_failure(self) -> None:
         if self._disk_space.has_free_space():
             self._engine.flush()  # raises the original error
-            raise IoFailed(
-                "a RocksDB background write failed although the disk now has free space; the storage process will"
-                " restart to reopen the database"
-            )
+            raise IoFailed("a RocksDB background write failed; the storage process will restart to reopen the database")
         if not self._has_warned:
             self._has_warned = True
             self._log.error(

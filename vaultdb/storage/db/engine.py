@@ -509,7 +509,8 @@ class Engine:
         version = FORMAT.unpack(stored)[0]
         if version not in FORMATS_READ:
             raise CorruptData(
-                f"the database {path} has format version {version}; this release supports {FORMAT_VERSION}"
+                f"the database {path} has format version {version}, but this release uses version {FORMAT_VERSION};"
+                " install the release that wrote it"
             )
         if version != FORMAT_VERSION and may_upgrade:
             with self._translate_errors:
@@ -526,7 +527,8 @@ class Engine:
             return AppliedPosition()
         if len(stored) != POSITION.size:
             raise CorruptData(
-                f"the database {path} is damaged: its log position has {len(stored)} bytes instead of {POSITION.size}"
+                f"the database {path} is damaged: the record that stores its log position is {len(stored)} bytes long"
+                f" instead of {POSITION.size}"
             )
         return AppliedPosition(*POSITION.unpack(stored))
 
@@ -600,7 +602,7 @@ def _ensure_raw_mode(path: Path) -> None:
             mode = None
         if isinstance(mode, dict) and mode.get("raw_mode") is False:
             raise CorruptData(
-                f"the database {path} is not a VaultDB database: it was not created in rocksdict's raw mode"
+                f"{path} is not a VaultDB database: it was created by another application; check the data_dir setting"
             )
         if mode != _MODE:
             write_durably(mode_file, json.dumps(_MODE))

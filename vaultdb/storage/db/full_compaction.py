@@ -157,8 +157,8 @@ class FullCompaction:
             output_bytes += sum(len(key) + len(stored) + _ROW_OVERHEAD_BYTES for key, stored in rows)
             yield 0
         raise InsufficientStorage(
-            f"not enough disk space to compact the database: it needs {-(-needed_bytes // limits.MIB)} MiB above"
-            f" the reserve, and {max(0, self._room_bytes()) // limits.MIB} MiB are free"
+            f"not enough disk space to compact the database: {-(-needed_bytes // limits.MIB)} MiB needed,"
+            f" {max(0, self._room_bytes()) // limits.MIB} MiB available (excluding reserved space)"
         )
 
     def _rewrite(self, low: bytes, high: bytes) -> Iterator[int]:

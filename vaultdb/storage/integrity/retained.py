@@ -52,8 +52,8 @@ def check_contains(engine: Engine, base_revision: int, expected: Iterable[Any]) 
         restored = _since(engine.retention.complete, prefix)
         if restored is None or restored > max(since, base_revision):
             raise CorruptData(
-                "the restored history is incomplete: the changes kept by a retention rule should go back to revision"
-                f" {since}, but do not"
+                f"the restored history is incomplete: a retention rule keeps changes since revision {since}, but the"
+                " oldest of them are missing"
             )
     for row, checksum in items:
         (packed,) = engine.rows((row,))

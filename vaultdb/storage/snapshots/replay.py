@@ -88,7 +88,9 @@ class Replay:
         with contextlib.suppress(_LaterEntry):
             for index, payload in () if machine.is_at_limit else entries:
                 if not self._applier.apply(index, [payload]):
-                    raise CorruptData(f"the log lacks the entries {machine.applied_index + 1} to {index - 1}")
+                    raise CorruptData(
+                        f"cannot replay the log: entries {machine.applied_index + 1} to {index - 1} are missing"
+                    )
                 if machine.is_at_limit:
                     break
                 batch_bytes += len(payload)
@@ -243,8 +245,9 @@ def replay(
             stored_index = copy.position.applied_index
             if not entries.base_index <= stored_index <= entries.last_index:
                 raise CorruptData(
-                    f"the database in {node_dir} is at index {stored_index}, but its log holds"
-                    f" entries {entries.base_index + 1} to {entries.last_index}: one of the two was lost or replaced"
+                    f"the database in {node_dir} is at index {stored_index}, but its log holds entries"
+                    f" {entries.base_index + 1} to {entries.last_index}: either the database or the log was lost or"
+                    " replaced"
                 )
             on_entries(stored_index - entries.base_index)
             copy.run(_entries_after(entries, stored_index), on_entries)
