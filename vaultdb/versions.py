@@ -91,7 +91,7 @@ def in_use(newer: object) -> Versions:
     Raises WrongRelease if this release does not support one of them, and ValueError if `newer` is malformed.
     """
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
-        raise ValueError(f"{newer!r} is not a valid set of format versions")
+        raise ValueError("each format must have a name and an integer version")
     unknown = [
         f"{name} {version}"
         for name, version in (FIRST._asdict() | newer).items()
@@ -100,8 +100,8 @@ def in_use(newer: object) -> Versions:
     if unknown:
         known = ", ".join(f"{name} {version}" for name, version in NEWEST._asdict().items())
         raise WrongRelease(
-            f"the cluster uses formats that this release does not support ({', '.join(unknown)}; it supports {known});"
-            " install the release that the other nodes run"
+            f"the cluster uses formats that this release does not support (versions required: {', '.join(unknown)};"
+            f" supported: {known}); install the release that the other nodes run"
         )
     return FIRST._replace(**newer)
 

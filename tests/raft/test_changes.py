@@ -151,7 +151,7 @@ class TestWhenAChangeMayBegin:
             cluster[0].step(AppendResponse(follower, 0, 1, accepted=True, index=3, hint_index=0, hint_term=0))
         assert cluster[0].is_membership_committed
         for joint in (False, True):
-            with pytest.raises(ChangeRefused, match=r"a change of voters .* in progress"):
+            with pytest.raises(ChangeRefused, match=r"another membership change .* in progress"):
                 cluster[0].propose_membership([remove(1)], joint=joint)
         cluster.process_readys(0)
         cluster.settle()
@@ -584,7 +584,7 @@ class TestQuorumIsKept:
         for _ in range(8):
             cluster.heartbeat(0)
         for change in (remove(1), learner(1)):
-            with pytest.raises(ChangeRefused, match=r"of the voters \[0, 2\], only \[0\] are responding"):
+            with pytest.raises(ChangeRefused, match=r"no quorum.*cannot reach node 2"):
                 cluster[0].propose_membership([change])
         cluster.change(0, remove(2))
         cluster.settle()
@@ -602,7 +602,7 @@ class TestQuorumIsKept:
         cluster.crash(2)
         for _ in range(8):
             cluster.heartbeat(0)
-        with pytest.raises(ChangeRefused, match=r"of the voters \[2, 4\], only \[4\] are responding"):
+        with pytest.raises(ChangeRefused, match=r"no quorum.*cannot reach .*node 2"):
             cluster[0].propose_membership([remove(0), remove(1), voter(4)])
         cluster.crash(4)
         for _ in range(8):
@@ -619,7 +619,7 @@ class TestQuorumIsKept:
         cluster.crash(2)
         for _ in range(8):
             cluster.heartbeat(0)
-        with pytest.raises(ChangeRefused, match=r"of the voters \[1, 2\], only \[1\] are responding"):
+        with pytest.raises(ChangeRefused, match=r"no quorum.*cannot reach .*node 2"):
             cluster[0].propose_membership([remove(0)])
 
 

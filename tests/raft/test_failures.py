@@ -706,7 +706,7 @@ class TestOverload:
         cluster.isolate(0)
         cluster.propose(0, b"x" * 60)
         cluster.propose(0, b"x" * 40)
-        with pytest.raises(Busy, match="100 bytes of writes are waiting to be committed, and the limit is 100"):
+        with pytest.raises(Busy, match="too many writes are waiting to be committed"):
             cluster.propose(0, b"x")
         assert cluster[0].last_index == 3
         cluster.heal_links()

@@ -75,7 +75,7 @@ def test_simple_changes(current: Membership, text: str, wanted: Membership) -> N
         (Membership((0,)), "r0", "with no voters"),
         (Membership((0,)), "l0", "with no voters"),
         (NOBODY_YET, "l0", "with no voters"),
-        (enter_joint(THREE, changes("v3")), "l4", "a change of voters .* is in progress"),
+        (enter_joint(THREE, changes("v3")), "l4", "another membership change is in progress"),
     ],
     ids=str,
 )
@@ -133,10 +133,10 @@ def test_joint_changes_that_are_refused() -> None:
     [
         (Membership(()), "no voter"),
         (Membership((), (0, 1)), "no voter"),
-        (Membership((0, 1), learners=(1,)), r"nodes \(1,\) cannot be both voters and learners"),
-        (Membership((0,), (1,), (1,)), r"nodes \(1,\) cannot be both voters and learners"),
-        (Membership((0,), learners_next=(1,)), "cannot demote nodes"),
-        (Membership((0, 1), (0, 1), (), (1,)), "cannot demote nodes"),
+        (Membership((0, 1), learners=(1,)), "node 1 cannot be both a voter and a learner"),
+        (Membership((0,), (1,), (1,)), "node 1 cannot be both a voter and a learner"),
+        (Membership((0,), learners_next=(1,)), "cannot demote node 1"),
+        (Membership((0, 1), (0, 1), (), (1,)), "cannot demote node 1"),
         (Membership((0,), auto_leave=True), "no change of voters"),
     ],
     ids=str,

@@ -78,7 +78,7 @@ class Config:
             if address.id == node_id:
                 return NodeConfig(self, address, joins=joins)
         known = ", ".join(str(address.id) for address in self.nodes)
-        raise ConfigInvalid("node id", [f"node {node_id} is not a member; the configured node ids are {known}"])
+        raise ConfigInvalid("invalid node id", [f"node {node_id} is not a member; the configured node ids are {known}"])
 
     def url_of(self, address: NodeAddress) -> str:
         return f"{self.security.http_scheme}://{address.http_address}"

@@ -54,11 +54,8 @@ def check_safe(wanted: Membership, log: RaftLog, replication: Replication, lag_m
         if not current.is_voter(node):
             _check_caught_up(node, log, replication, lag_max)
     if not has_quorum(wanted.voter_sets, replication.alive):
-        alive = sorted(replication.alive & {*wanted.voters})
-        raise ChangeNotYet(
-            f"there would be no quorum after this change: of the voters {list(wanted.voters)}, only {alive} are"
-            " responding"
-        )
+        silent = ", ".join(f"node {node}" for node in sorted({*wanted.voters, *wanted.outgoing} - replication.alive))
+        raise ChangeNotYet(f"there would be no quorum after this change, because the leader cannot reach {silent}")
 
 
 def _check_caught_up(node: NodeId, log: RaftLog, replication: Replication, lag_max: int) -> None:

@@ -326,8 +326,8 @@ class RaftLog:
     def _read(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:
         entries = self._reader.entries(first, last, bytes_max)
         if not entries or entries[0].index != first or entries[-1].index != first + len(entries) - 1:
-            served = (entries[0].index, entries[-1].index) if entries else "nothing"
+            served = f"{entries[0].index} to {entries[-1].index}" if entries else "none"
             raise BrokenInvariant(
-                f"internal error: reading log entries {first} to {last} returned the wrong entries: {served}"
+                f"internal error: reading log entries {first} to {last} returned the wrong entries ({served})"
             )
         return entries, sum(len(entry.payload) for entry in entries)

@@ -33,6 +33,8 @@ from typing import Any, NamedTuple
 from vaultdb.errors import ChangeRefused, CorruptData
 from vaultdb.raft.messages import NodeId
 
+_UNREADABLE = "a membership entry in the log is damaged or was written by an incompatible VaultDB release"
+
 
 class ChangeKind(Enum):
     VOTER = "voter"
@@ -92,7 +94,7 @@ NOBODY_YET = Membership(())
 def simple(current: Membership, changes: Sequence[Change]) -> Membership:
     """Return `current` with `changes` applied directly. At most one voter may be added or removed."""
     if current.is_joint:
-        raise ChangeRefused("a change of voters (joint consensus) is in progress; try again when it has finished")
+        raise ChangeRefused("another membership change is in progress; try again when it has finished")
     changed = _changed(current, changes)
     changed = changed._replace(learners=_ordered({*changed.learners, *changed.learners_next}), learners_next=())
     if len({*current.voters} ^ {*changed.voters}) > 1:
@@ -105,9 +107,7 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
     `changes`.
     """
     if current.is_joint:
-        raise ChangeRefused(
-            "a change of voters (joint consensus) is already in progress; try again when it has finished"
-        )
+        raise ChangeRefused("another membership change is already in progress; try again when it has finished")
     if not current.voters:
         raise ChangeRefused("the membership cannot be changed, because the cluster has no voters")
     changed = _changed(current, changes)
@@ -134,11 +134,11 @@ def checked(membership: Membership) -> Membership:
     voters, outgoing, learners, learners_next, auto_leave, _ = membership
     if not voters:
         raise ChangeRefused("the change would leave the cluster with no voters")
-    if {*learners} & {*voters, *outgoing}:
-        raise ChangeRefused(f"nodes {_ordered({*learners} & {*voters, *outgoing})} cannot be both voters and learners")
-    if not {*learners_next} <= {*outgoing} - {*voters}:
+    if both := {*learners} & {*voters, *outgoing}:
+        raise ChangeRefused(f"node {min(both)} cannot be both a voter and a learner")
+    if invalid := {*learners_next} - ({*outgoing} - {*voters}):
         raise ChangeRefused(
-            f"cannot demote nodes {learners_next}: each must be a voter before the membership change and not after it"
+            f"cannot demote node {min(invalid)}: it is not a voter, or the same change keeps it as a voter"
         )
     if auto_leave and not outgoing:
         raise ChangeRefused("cannot complete the membership change: no change of voters is in progress")
@@ -182,9 +182,9 @@ def decode(payload: bytes) -> Membership:
         sets = {name: _nodes(fields.pop(name)) for name in ("voters", "outgoing", "learners", "learners_next")}
         auto_leave, context = fields.pop("auto_leave"), fields.pop("context")
     except (ValueError, TypeError, AttributeError, KeyError) as error:
-        raise CorruptData(f"a membership entry in the log cannot be decoded: {error!r}") from error
+        raise CorruptData(_UNREADABLE) from error
     if fields or type(auto_leave) is not bool or type(context) is not str:
-        raise CorruptData("a membership entry in the log is damaged or was written by an incompatible VaultDB release")
+        raise CorruptData(_UNREADABLE)
     return Membership(**sets, auto_leave=auto_leave, context=context)
 
 

@@ -181,11 +181,8 @@ class RaftNode:
         self._leading()
         self._refuse_while_transferring()
         if not is_admitted and not self.has_room(sum(map(len, payloads))):
-            limit = self._config.uncommitted_bytes_max
-            raise Busy(
-                f"{log.uncommitted_bytes} bytes of writes are waiting to be committed, and the limit is {limit}; try"
-                " again later"
-            )
+            limit_mib = self._config.uncommitted_bytes_max / 2**20
+            raise Busy(f"too many writes are waiting to be committed (the limit is {limit_mib:g} MiB); try again later")
         first, term = log.last_index + 1, protocol.term
         log.append([Entry(term, first + n, EntryKind.COMMAND, payload) for n, payload in enumerate(payloads)])
         return term, first

@@ -117,11 +117,13 @@ def load(directory: Path) -> Manifest:
     except FileNotFoundError as error:
         raise CorruptData(f"{directory} has no {MANIFEST_NAME}, so it is not a complete backup or snapshot") from error
     if len(text) > _MANIFEST_BYTES_MAX:
-        raise CorruptData(f"{path} is not a valid manifest: it is larger than the limit of {_MANIFEST_BYTES_MAX} bytes")
+        raise CorruptData(f"{path} is larger than the limit of {_MANIFEST_BYTES_MAX // limits.MIB} MiB for a manifest")
     try:
         return parse(json.loads(text))
-    except (ValueError, RecursionError, CorruptData) as error:
-        raise CorruptData(f"{path} is not a valid manifest: {error}") from error
+    except (ValueError, RecursionError) as error:
+        raise CorruptData(f"{path} is damaged: it is not valid JSON") from error
+    except CorruptData as error:
+        raise CorruptData(f"cannot load {path}: {error}") from error
 
 
 def parse(document: object) -> Manifest:
@@ -130,19 +132,21 @@ def parse(document: object) -> Manifest:
         raise CorruptData("the manifest must be a JSON object")
     fields = dict(document)
     version = fields.pop("format", None)
+    if version is None:
+        raise CorruptData("the manifest has no format version")
     if version != FORMAT_VERSION:
         raise CorruptData(
             f"the manifest has format {version!r}, but this release supports only format {FORMAT_VERSION}"
         )
     missing = _TYPES.keys() - fields.keys() - set(_OPTIONAL)
     unknown = fields.keys() - _TYPES.keys()
-    if missing or unknown:
-        raise CorruptData(
-            f"the manifest has the wrong fields (missing: {sorted(missing)}; unknown: {sorted(map(str, unknown))})"
-        )
+    if missing:
+        raise CorruptData(f"the manifest is missing required fields ({', '.join(sorted(missing))})")
+    if unknown:
+        raise CorruptData(f"the manifest has unknown fields ({', '.join(sorted(map(str, unknown)))})")
     for field, value in fields.items():
         if type(value) is not _TYPES[field] or (isinstance(value, int) and not 0 <= value < 1 << 63):
-            raise CorruptData(f"the manifest's field {field} is out of range or not of type {_TYPES[field].__name__}")
+            raise CorruptData(f'the field "{field}" in the manifest has the wrong type or is out of range')
     files = tuple(_parse_file(entry) for entry in fields.pop("files"))
     if len(files) > FILES_MAX:
         raise CorruptData(f"the manifest lists {len(files)} files; the limit is {FILES_MAX}")
@@ -194,7 +198,9 @@ def _parse_file(entry: object) -> ManifestFile:
                 and _SHA256.fullmatch(sha256)
             ):
                 return ManifestFile(name, size_bytes, sha256)
-    raise CorruptData(f"the manifest contains an invalid file entry: {str(entry)[:200]}")
+    raise CorruptData(
+        f"the manifest has an invalid file entry {str(entry)[:200]}; each needs a valid name, size and checksum"
+    )
 
 
 def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:

@@ -18,12 +18,14 @@ def expand(location: str) -> str:
         name = variable[1] or variable[2] or ""
         if not (value := os.environ.get(name)):
             raise ConfigInvalid(
-                "the archive",
-                [f"the environment variable {name} is not set; set it, or remove it from the archive location"],
+                "invalid archive location",
+                [f"the environment variable {name} is not set; set it, or remove it from the location"],
             )
         return value
 
     expanded = os.path.expanduser(_VARIABLE.sub(value_of, location))
     if location.startswith(("~", "$")) and not os.path.isabs(expanded) and "://" not in expanded:
-        raise ConfigInvalid("the archive", [f"{location} must expand to an absolute path or a URL, not to {expanded}"])
+        raise ConfigInvalid(
+            "invalid archive location", [f"{location} must expand to an absolute path or a URL, not to {expanded}"]
+        )
     return expanded

@@ -93,7 +93,7 @@ def test_parking_again_restarts_the_wait_up_to_the_clients_deadline() -> None:
 def test_parked_proposals_are_bounded() -> None:
     proposals = ProposalTable(WAIT_MS, parked_bytes_max=20)
     proposals.add(A, b"x" * 20, queued=False, deadline_ns=1, now_ns=0)
-    with pytest.raises(Busy, match="limit is 20"):
+    with pytest.raises(Busy, match="too many writes are waiting for a leader"):
         proposals.add(B, b"x", queued=False, deadline_ns=1, now_ns=0)
     proposals.sent(proposals.parked(100), term=1)
     proposals.add(B, b"x" * 20, queued=False, deadline_ns=1, now_ns=0)

@@ -82,10 +82,10 @@ def test_the_database_refuses_older_programs_from_then_on(tmp_path: Path, monkey
             assert engine.in_use() == NEWER
             engine.close()
     for path in (tmp_path / "db", tmp_path / "copy"):
-        with pytest.raises(WrongRelease, match="peers 6, log 3, database 3, commands 7; it supports peers 5"):
+        with pytest.raises(WrongRelease, match="peers 6, log 3, database 3, commands 7; supported: peers 5"):
             open_engine(path)
 
 
 def test_an_entry_that_names_no_formats_is_damage() -> None:
-    with pytest.raises(CorruptData, match="entry at index 1 contains invalid format versions"):
+    with pytest.raises(CorruptData, match="entry at index 1 is damaged: its format versions"):
         applier_on(MemoryStore()).apply(1, [pack([1])])

@@ -381,7 +381,8 @@ class WriteAheadLog:
         """Recover the segments in order, holding one whole file in memory at a time."""
         numbers = sorted(headers)
         if numbers != list(range(numbers[0], numbers[0] + len(numbers))):
-            raise CorruptData(f"log segments are missing in {self._directory}: found only segments {numbers}")
+            found = ", ".join(map(str, numbers))
+            raise CorruptData(f"log segments are missing in {self._directory}: found only segments {found}")
         buffer = bytearray(max(segment_path(self._directory, number).stat().st_size for number in numbers))
         while True:
             try:

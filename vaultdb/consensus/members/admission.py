@@ -356,8 +356,8 @@ class Admission:
                 f" {sender.start_index}, which is behind what it had already acknowledged; {when_copied}"
             ),
             ExclusionReason.WIPED: (
-                f"{node} has a different log (incarnation {log_id_text(sender.log_id)}) from the one with which it"
-                f" joined the cluster; {when_wiped}"
+                f"the data directory of {node} was erased or replaced after it joined the cluster (new log id"
+                f" {log_id_text(sender.log_id)}); {when_wiped}"
             ),
             ExclusionReason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data"
             " directory and add it again",

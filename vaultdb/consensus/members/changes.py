@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -70,7 +71,7 @@ def plan(
             changes.append(_change_of(fields, membership, roster))
     nodes = [change.node for change in changes]
     if len(set(nodes)) < len(nodes):
-        raise BadRequest(f"the request changes the same member twice (ids {nodes}); specify each member only once")
+        raise BadRequest("the request changes the same member twice; specify each member only once")
     return PlannedChange(changes, roster)
 
 
@@ -93,7 +94,8 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
     if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
         taken = f"{', '.join(_ADDRESS_FIELDS)}, and optionally id and public_key"
-        raise BadRequest(f'the "{_ADD}" change requires the fields {taken}, but got {list(fields)}')
+        given = ", ".join(str(name) for name in fields if name != "change") or "none of them"
+        raise BadRequest(f"adding a member requires the fields {taken}; the request has {given}")
     key = fields.get("public_key")
     if key is not None and not is_key(key):
         raise BadRequest("the new member's public_key must be 32 bytes in base64")
@@ -102,7 +104,10 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     except ValidationError as error:
         fault = error.errors()[0]
         where = ".".join(map(str, fault["loc"]))
-        raise BadRequest(f"the new member's {where} is invalid: {fault['msg']} (value {fault['input']!r})") from error
+        reason = fault["msg"].removeprefix("Value error, ").replace("Input should", "must")
+        if fault["type"] == "int_type" and isinstance(fault["input"], str):
+            reason = "must be an integer, not a string"
+        raise BadRequest(f"the new member's {where} is invalid: {reason} (value {fault['input']!r})") from error
     if len(member.addresses) < len({"http", "peer", "native"}):
         raise BadRequest(f"the HTTP, peer and Redis ports of {member.name!r} must all be different")
     if member.host in _WILDCARDS:
@@ -130,12 +135,13 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
 def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
     if kind is None or type(node) is not int or set(fields) != {"change", "id"}:
+        given = json.dumps(dict(fields), default=str, skipkeys=True)
         raise BadRequest(
-            f'invalid membership change {dict(fields)!r}: to promote, demote or remove a member, send only "change" and'
+            f'invalid membership change {given}: to promote, demote or remove a member, send only "change" and'
             f' an integer "id"; to add one, set "change" to "{_ADD}"'
         )
     if node not in membership.nodes:
-        raise NotFound(f"node {node} is not a member; the members are {list(membership.nodes)}")
+        raise NotFound(f"node {node} is not a member; the members are {', '.join(map(str, membership.nodes))}")
     member = roster.members.get(node)
     if kind is ChangeKind.VOTER:
         if node in membership.voters:

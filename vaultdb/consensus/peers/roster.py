@@ -42,6 +42,8 @@ RETIRED_MAX = 256
 Forgetting the oldest is safe, because those nodes are still refused by their node ids, which are no longer members.
 """
 
+_UNREADABLE = "a member list in the log is damaged or was written by an incompatible VaultDB release"
+
 
 class RosterMember(NamedTuple):
     """A member's name and addresses, the random id of its write-ahead log, and its public keys."""
@@ -120,10 +122,10 @@ def parse(context: str) -> Roster:
         members = {int(node): _member(member) for node, member in fields.pop("members").items()}
         cluster_id, next_id, retired = fields.pop("cluster_id"), fields.pop("next_id"), tuple(fields.pop("retired"))
     except (ValueError, TypeError, AttributeError, KeyError) as error:
-        raise CorruptData(f"a member list in the log cannot be decoded: {error!r}") from error
+        raise CorruptData(_UNREADABLE) from error
     types = (type(cluster_id), type(next_id), *map(type, retired))
     if fields or not cluster_id or types != (str, int, *[str] * len(retired)):
-        raise CorruptData("a member list in the log is damaged or was written by an incompatible VaultDB release")
+        raise CorruptData(_UNREADABLE)
     return Roster(cluster_id, next_id, members, retired, in_use)
 
 
@@ -132,7 +134,7 @@ def versions_of(context: str) -> Versions:
     try:
         return versions.in_use(json.loads(context).get("versions", {})) if context else versions.FIRST
     except (ValueError, AttributeError) as error:
-        raise CorruptData(f"a member list in the log is malformed: {error!r}") from error
+        raise CorruptData(_UNREADABLE) from error
 
 
 def _fields_of(member: RosterMember) -> dict[str, Any]:

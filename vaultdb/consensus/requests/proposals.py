@@ -90,8 +90,8 @@ class ProposalTable:
         """
         if self._parked_bytes + len(payload) > self._parked_bytes_max:
             raise Busy(
-                f"{self._parked_bytes} bytes of writes are already waiting for a leader, and the limit is"
-                f" {self._parked_bytes_max}; try again later"
+                "too many writes are waiting for a leader"
+                f" (the limit is {self._parked_bytes_max / limits.MIB:g} MiB); try again later"
             )
         proposal = PendingProposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
         self._all[key] = proposal

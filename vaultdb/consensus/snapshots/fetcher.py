@@ -127,8 +127,8 @@ class SnapshotFetcher:
         if free - missing_bytes < self._reserve_bytes:
             raise OSError(
                 errno.ENOSPC,
-                f"the snapshot needs another {missing_bytes >> 20} MiB of disk space, but only {free >> 20} MiB are"
-                " free",
+                f"it needs another {missing_bytes >> 20} MiB of disk space plus a reserve of"
+                f" {self._reserve_bytes >> 20} MiB, but only {free >> 20} MiB are free",
             )
 
     def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:

@@ -29,7 +29,7 @@ def decode_in_use(index: int, payload: bytes) -> Versions | None:
     try:
         return versions.in_use(unpack(payload)[0])
     except (BadRequest, ValueError) as error:
-        raise CorruptData(f"the log entry at index {index} contains invalid format versions: {error}") from error
+        raise CorruptData(f"the log entry at index {index} is damaged: its format versions cannot be read") from error
 
 
 class DecodedEntry(NamedTuple):
@@ -63,14 +63,14 @@ def _fields(index: int, payload: bytes) -> tuple[int, list[object], int | None]:
     try:
         entry = unpack(payload)
     except BadRequest as error:
-        raise CorruptData(f"the log entry at index {index} cannot be read: {error}") from error
+        raise CorruptData(f"the log entry at index {index} cannot be read: it is not valid MessagePack") from error
     # A `match` with patterns such as int(stamp_ms) would take 4 µs for each pattern.
     if type(entry) is list and 2 <= len(entry) <= 3:
         stamp_ms, proposals, *rest = entry
         is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)
         if isinstance(stamp_ms, int) and 0 <= stamp_ms < 1 << 63 and type(proposals) is list and is_time:
             return stamp_ms, proposals, rest[0] if rest else None
-    raise CorruptData(f"the log entry at index {index} is malformed: expected a timestamp and a list of proposals")
+    raise CorruptData(f"the log entry at index {index} is malformed: expected a timestamp and a list of writes")
 
 
 def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
@@ -81,4 +81,4 @@ def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
                 return DecodedProposal(origin, instance_id, unpack(packed))
             except BadRequest:
                 return DecodedProposal(origin, instance_id, None)
-    raise CorruptData(f"the log entry at index {index} contains a malformed proposal")
+    raise CorruptData(f"the log entry at index {index} contains a malformed batch of writes")

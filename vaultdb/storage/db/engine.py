@@ -124,7 +124,7 @@ class Engine:
         except (BrokenInvariant, IoFailed) as error:
             # Every release uses compatible options, so a database that does not match them has been damaged.
             if isinstance(error, BrokenInvariant) or "No such file" in str(error):
-                raise CorruptData(f"the database {path} cannot be opened: {error}") from error
+                raise CorruptData(f"the database {path} cannot be opened: {error.__cause__ or error}") from error
             raise
         self._iterators = IteratorSource(self._db)
         self._write_options = rocksdict.WriteOptions()

@@ -119,12 +119,12 @@ class EventHistory:
         start = self._rows.floor(history_key(first))
         found: list[list[Any]] = []
         size_bytes = 0
-        for key, packed in self._iter_rows(start if start is not None and start > HISTORY else history_key(first)):
+        for _, packed in self._iter_rows(start if start is not None and start > HISTORY else history_key(first)):
             for event in unpack(packed):
                 if event[EVENT_REVISION] < first:
                     continue
                 if event[EVENT_REVISION] != first + len(found):
-                    raise CorruptData(f"revision {first + len(found)} is missing from history record {key.hex()}")
+                    raise CorruptData(f"revision {first + len(found)} is missing from the stored history")
                 size_bytes += _size_bytes(event)
                 if size_bytes > bytes_max and found:
                     return found

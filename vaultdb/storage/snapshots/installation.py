@@ -102,8 +102,9 @@ def confirm(database: Path, position: AppliedPosition) -> None:
         expected = AppliedPosition(manifest.index, manifest.revision, manifest.clock_ms)
         if position != expected:
             raise CorruptData(
-                f"the installed database {database} does not match its snapshot: it is at {position}, but its manifest"
-                f" says {expected}"
+                f"the installed database {database} does not match its snapshot: it is at log index"
+                f" {position.applied_index} (revision {position.revision}, timestamp {position.clock_ms}), but its"
+                f" manifest says {manifest.index} (revision {manifest.revision}, timestamp {manifest.clock_ms})"
             )
         (database / MANIFEST_NAME).unlink()
         sync_directory(database)
