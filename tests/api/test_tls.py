@@ -149,7 +149,7 @@ def test_a_mismatched_key_is_reported_at_startup(keys: Path) -> None:
 
 def test_errors_name_the_faulty_file(tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
-    with pytest.raises(ConfigInvalid, match=r"empty.*must contain certificates in PEM"):
+    with pytest.raises(ConfigInvalid, match=r"empty.*expected certificates in PEM"):
         Trust(str(tmp_path / "empty"))
     with pytest.raises(ConfigInvalid, match=r"missing.*cannot be read: No such file"):
         Trust(str(tmp_path / "missing"))

@@ -67,9 +67,9 @@ def test_each_key_of_a_transaction_can_have_its_own_codec(client: Any) -> None:
     assert type(done.results[0].key) is str
     assert not client.txn(price.value != Decimal("1.500"), then=price.delete())
     assert client.using(codec=MSGPACK).txn(then=Key("count", codec=DECIMAL).increment(5)).results == [5]
-    with pytest.raises(BadRequest, match="MSGPACK would misread"):
+    with pytest.raises(BadRequest, match="MSGPACK codec would misread"):
         client.txn(then=order.increment())
-    with pytest.raises(Unreadable, match="DECIMAL cannot decode the value of 'raw'") as unreadable:
+    with pytest.raises(Unreadable, match="DECIMAL codec cannot decode the value of 'raw'") as unreadable:
         client.txn(then=[price.get(), Key("raw", codec=DECIMAL).get()])
     assert unreadable.value.result.results[0].value == Decimal("1.5")
 

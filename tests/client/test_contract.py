@@ -222,8 +222,8 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
         ("put", ["k", b""], {"lease": 7}, "lease must be the result"),
         ("put", ["k", b""], {"if_revision": -1}, "0 if the key must not exist"),
         ("put_many", [["k"]], {}, "takes a dictionary"),
-        ("increment", ["k", 1.5], {}, "integers or Decimals; got by=1.5"),
-        ("increment", ["k"], {"min": [0]}, "integers"),
+        ("increment", ["k", 1.5], {}, "int or Decimal values; got by=1.5"),
+        ("increment", ["k"], {"min": [0]}, "int or Decimal"),
         ("get_many", ["keys"], {}, "not a single str"),
         ("delete_range", [], {}, "everything=True"),
         ("scan", ["p"], {"start": "a"}, "does not begin with the prefix"),
@@ -280,7 +280,7 @@ def test_comparisons_cannot_be_combined_with_python_operators() -> None:
 def test_a_value_of_another_codec_raises_an_error_with_its_key(client: Any) -> None:
     client.put("k", b"{")
     other = client.using(codec=JSON)
-    with pytest.raises(errors.Unreadable, match="JSON cannot decode the value of 'k'"):
+    with pytest.raises(errors.Unreadable, match="JSON codec cannot decode the value of 'k'"):
         other.get("k")
     with pytest.raises(errors.Unreadable):
         other.txn(then=[Key("k").get(), Key("done").put(1)])

@@ -91,7 +91,7 @@ def test_an_outage_keeps_only_the_latest_values(any_client: Any, memory_node: Me
     with any_client.feed() as feed, memory_node.unavailable():
         for number in range(1_000):
             feed.put("a", b"%d" % number)
-        with pytest.raises(Undecided, match="not committed within"):
+        with pytest.raises(Undecided, match="not confirmed within"):
             feed.flush(timeout_s=0.05)
         assert 1 <= feed.pending <= 2
     assert any_client.get("a") == b"999"

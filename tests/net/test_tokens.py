@@ -48,7 +48,7 @@ def test_token_file_errors_are_reported(tmp_path: Path, monkeypatch: pytest.Monk
     path.chmod(0o600)
     assert tokens.find() == "vault_secret"
     path.write_text("vault_secret and more")
-    with pytest.raises(ConfigInvalid, match="does not contain a valid token") as unusable:
+    with pytest.raises(ConfigInvalid, match="empty or malformed") as unusable:
         tokens.find()
     assert "secret" not in f"{refused.value}{unusable.value}"
 

@@ -195,7 +195,7 @@ class ClusterAdmin:
         except VaultError as error:
             if error.is_answer:
                 raise
-            raise NotReached(f"{node.address} did not start a backup: {error.__cause__ or error}") from error
+            raise NotReached(f"{node.address} did not start a backup ({_reason(error)})") from error
         if stream.length is None:
             stream.close()
             raise NotReached(f"{node.address} did not start a backup: its response has no Content-Length header")
@@ -224,7 +224,7 @@ class ClusterAdmin:
             by_reason.setdefault(why, []).append(address)
         reasons = "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
         raise Unavailable(
-            f"no node is responding: {reasons}; check that the nodes are running and the addresses are correct"
+            f"no node is responding: {reasons}. Check that the nodes are running and the addresses are correct"
         )
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
@@ -237,7 +237,7 @@ class ClusterAdmin:
         except Unavailable as error:
             raise NotReached(str(error)) from error
         except Unknown as error:
-            raise unanswered(f"{node.address} did not answer: {error.__cause__ or error}") from error
+            raise unanswered(f"{node.address} did not answer: {_reason(error)}") from error
         document = response.document()
         if document is None:
             raise unanswered(
@@ -256,10 +256,15 @@ class NotReached(Unavailable):
     """A node could not be reached or did not respond, so the request can be sent to another one."""
 
 
+def _reason(error: VaultError) -> str:
+    """Describe why a request got no response, without the error number."""
+    return getattr(error.__cause__, "strerror", None) or str(error.__cause__ or error)
+
+
 def address_of(url: str) -> tuple[str, int]:
     """Return the host and port of a URL such as http://host:port or https://host:port. Raises ConfigInvalid."""
     shown = "a URL with a user name or password" if "@" in url else repr(url)
-    invalid = ConfigInvalid("the URL of a node", [f"{shown} must have the form http://host:port"])
+    invalid = ConfigInvalid("invalid node URL", [f"{shown} must have the form http://host:port"])
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
         host, port = parts.hostname, parts.port
@@ -267,7 +272,7 @@ def address_of(url: str) -> tuple[str, int]:
         if "@" in url:  # The message of the error may quote the password.
             raise invalid from None
         why = ("an IPv6 address must be in brackets, as in http://[::1]:11000") if url.count(":") > 2 else error
-        raise ConfigInvalid("the URL of a node", [f"{url!r}: {why}"]) from error
+        raise ConfigInvalid("invalid node URL", [f"{url!r} ({why})"]) from error
     if parts.scheme not in ("http", "https") or not host or port is None or parts.path not in ("", "/") or parts.query:
         raise invalid
     return host, port

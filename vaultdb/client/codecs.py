@@ -74,7 +74,8 @@ def _decode_decimal(value: bytes) -> Decimal:
     number = decimals.parse(value)
     if number is None:
         limit = f"{decimals.BYTES_MAX} characters, 4 digits in the exponent"
-        raise ValueError(f"{value[:60]!r} is not a decimal number, or exceeds the limits ({limit})")
+        text = value[:60].decode(errors="replace")
+        raise ValueError(f"{text!r} is not a decimal number, or exceeds the limits ({limit})")
     return number
 
 
@@ -91,8 +92,8 @@ def _json_text(value: Any, default: Callable[[Any], Any]) -> str:
 
 
 def _refuse_in_json(value: object) -> NoReturn:
-    hint = ": use codec=DECIMAL_JSON" if isinstance(value, Decimal) else ""
-    raise TypeError(f"a value of type {type(value).__name__} cannot be encoded as JSON{hint}")
+    hint = "; use codec=DECIMAL_JSON" if isinstance(value, Decimal) else ""
+    raise TypeError(f"the type {type(value).__name__!r} is not supported{hint}")
 
 
 def _encode_json(value: Any) -> bytes:

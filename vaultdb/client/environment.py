@@ -40,12 +40,12 @@ def nodes_or_default(
         isinstance(chosen, Sequence) and all(isinstance(one, str) for one in chosen)
     ):
         raise ConfigInvalid(
-            "the client's node addresses", [f'expected "host:port,host:port" or a list of addresses, not {chosen!r}']
+            "invalid node address", [f'expected "host:port,host:port" or a list of addresses, not {chosen!r}']
         )
     scheme = scheme_of(chosen)
     if scheme == "http" and cacert:
         raise ConfigInvalid(
-            "the client's node addresses", [f"the CA file {cacert} is set, but http:// does not use TLS; use https://"]
+            "invalid node address", [f"the CA file {cacert} is set, but http:// does not use TLS; use https://"]
         )
     ca_file = cacert or os.environ.get(CACERT_VARIABLE) or None
     if scheme == "http" or (scheme == "" and ca_file is None):

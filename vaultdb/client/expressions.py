@@ -168,4 +168,4 @@ def lease_of(lease: Any) -> str | None:
     name = getattr(lease, "id", lease)
     if name is None or isinstance(name, str):
         return name
-    raise BadRequest(f"lease must be the result of `with client.lease()`, or a lease id, not {lease!r}")
+    raise BadRequest(f"lease must be the result of `with client.lease()`, or a lease id string, not {lease!r}")

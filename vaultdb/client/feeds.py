@@ -132,8 +132,10 @@ class BaseFeed(Generic[V]):
             del self._flushes[waiter]
         if self._settled < puts:
             self._check()
-            reason = self._failure or "the cluster has not confirmed them"
-            raise Undecided(f"the feed's pending writes were not committed within {timeout_s} s: {reason}")
+            reason = f" ({self._failure})" if self._failure else ""
+            raise Undecided(
+                f"the feed's pending writes were not confirmed within {timeout_s} s, but may still be applied{reason}"
+            )
         return self._revision
 
     def _wake_flushes(self) -> None:

@@ -131,7 +131,7 @@ class Lock(Lease):
         return Key(self.key).revision == self.token
 
     def __str__(self) -> str:
-        return f"{self.key} (token {self.token})"
+        return f"the lock {self.key!r} (fencing token {self.token})"
 
 
 def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
@@ -157,7 +157,9 @@ def acquire_lock(
         if answer.result.value is not None:
             holder = answer.result.value.decode(errors="replace")
             if wait.left_s <= 0:
-                raise Taken(f"{key} is held by {holder}").naming(key=key, holder=holder)
+                raise Taken(f"cannot acquire the lock, because {key} is held by {holder}").naming(
+                    key=key, holder=holder
+                )
             yield from wait.until_free(answer.revision, holder)
             continue
         lock = yield from grant_lease(Lock, wait.calls(), ttl_s, on_lost)

@@ -85,7 +85,8 @@ class BaseNodeHttpClient:
             raise Unknown(f"{self.address} did not answer within {self._timeout_s:g} s") from cause
         if cause is None and (raw := self._wire.response_at_close()) is not None:
             return Response.from_raw(raw)
-        raise Unknown(f"{self.address} closed the connection{f': {cause}' if cause else ''}") from cause
+        reason = f": {getattr(cause, 'strerror', None) or cause}" if cause else ""
+        raise Unknown(f"{self.address} closed the connection{reason}") from cause
 
 
 class NodeHttpClient(BaseNodeHttpClient):

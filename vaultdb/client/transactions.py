@@ -21,7 +21,7 @@ from vaultdb.client.values import Entry, TapeEntry
 from vaultdb.errors import BadRequest
 
 W = TypeVar("W")
-_FUNCTION = "the first argument of transact"
+_FUNCTION = "the callback passed to transact()"
 
 
 class BaseTransaction(Generic[V]):

@@ -207,7 +207,7 @@ def parse_formats(value: bytes | None) -> Versions:
     try:
         return versions.in_use(json.loads(value))
     except ValueError as error:
-        raise CorruptData(f"the format versions stored in the database are damaged: found {value[:100]!r}") from error
+        raise CorruptData("the database is damaged: its format version record is unreadable") from error
 
 
 def parse_number(value: bytes | None) -> int:
@@ -271,7 +271,7 @@ def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[
     offset = FINGERPRINT_BYTES + (NUMBER_BYTES if has_deadline else 0)
     result, end = _parse(value, offset)
     if end != len(value) or type(result) is not list:
-        raise CorruptData(f"a stored command result is damaged: decoding ended at byte {end} of {len(value)}")
+        raise CorruptData(f"a database record is damaged: expected {end} bytes, but found {len(value)}")
     return value[:FINGERPRINT_BYTES], int.from_bytes(value[FINGERPRINT_BYTES:offset], "big"), result
 
 
@@ -322,7 +322,7 @@ def _parse(data: bytes, offset: int) -> tuple[Any, int]:
         return _CONSTANTS[tag], offset
     end = offset + (NUMBER_BYTES if tag == b"i" else 4)
     if tag not in b"ibul" or not tag or end > len(data):
-        raise CorruptData(f"a stored command result cannot be decoded at byte {offset - 1} of {len(data)}")
+        raise CorruptData(f"a database record is damaged: invalid data at byte {offset - 1} of {len(data)}")
     if tag == b"i":
         return int.from_bytes(data[offset:end], "big", signed=True), end
     length, offset = int.from_bytes(data[offset:end], "big"), end
@@ -334,10 +334,10 @@ def _parse(data: bytes, offset: int) -> tuple[Any, int]:
         return items, offset
     end = offset + length
     if end > len(data):
-        raise CorruptData(f"a stored command result is truncated by {end - len(data)} bytes")
+        raise CorruptData(f"a database record is damaged: {end - len(data)} bytes are missing")
     if tag == b"b":
         return data[offset:end], end
     try:
         return data[offset:end].decode(), end
     except UnicodeDecodeError as error:
-        raise CorruptData(f"a stored command result contains invalid UTF-8 at byte {offset}") from error
+        raise CorruptData(f"a database record is damaged: invalid UTF-8 at byte {offset}") from error

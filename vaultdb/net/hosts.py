@@ -100,7 +100,9 @@ def addresses_of(host: str, port: int) -> list[SocketAddress]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:  # two dots in a row, or more than 63 letters between dots
-        raise socket.gaierror(socket.EAI_NONAME, "invalid host name") from error
+        raise socket.gaierror(
+            socket.EAI_NONAME, "invalid host name (a part between dots is empty, too long or malformed)"
+        ) from error
     distinct = dict.fromkeys(SocketAddress(family, address) for family, _, _, _, address in found)
     return sorted(distinct, key=lambda one: one.family is not socket.AF_INET)
 

@@ -54,7 +54,7 @@ def _describe_load_error(error: Exception, wanted: str) -> str:
     if isinstance(error, ssl.SSLError):
         if error.reason == "KEY_VALUES_MISMATCH":
             return "the private key does not match the certificate"
-        return f"must contain {wanted}"
+        return f"invalid file contents; expected {wanted}"
     return f"cannot be read: {error.strerror}" if isinstance(error, OSError) else str(error)
 
 

@@ -160,5 +160,5 @@ def _read(path: Path) -> str:
 def _checked(token: str, source: str) -> str:
     """Return `token` if it is well formed. The error never includes its value."""
     if not isinstance(token, str) or not token or not token.isascii() or not token.isprintable() or " " in token:
-        raise ConfigInvalid(source, ["does not contain a valid token; expected ASCII characters without spaces"])
+        raise ConfigInvalid(source, ["the token is empty or malformed; it must be printable ASCII without spaces"])
     return token

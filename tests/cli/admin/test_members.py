@@ -214,13 +214,13 @@ def test_a_url_of_a_node(url: str) -> None:
 
 def test_a_node_url_with_an_ipv6_address() -> None:
     assert address_of("http://[::1]:11000") == address_of("[::1]:11000") == ("::1", 11000)
-    with pytest.raises(ConfigInvalid, match=r"'::1:11000': an IPv6 address must be in brackets"):
+    with pytest.raises(ConfigInvalid, match=r"'::1:11000' \(an IPv6 address must be in brackets"):
         address_of("::1:11000")
 
 
 @pytest.mark.parametrize("url", ["", "http://10.0.0.1", "ftp://h:1", "http://h:1/members", "http://h:x", "h:70000"])
 def test_an_invalid_node_url_is_refused(url: str) -> None:
-    with pytest.raises(ConfigInvalid, match="the URL of a node"):
+    with pytest.raises(ConfigInvalid, match="invalid node URL"):
         address_of(url)
 
 

@@ -155,7 +155,7 @@ def final_results(batch: Batch, answer: NodeReply, unknown: Unknown | None) -> N
             if isinstance(one, SessionNotFound | Unknown) or not may_have_written(results):
                 raise one
             # The refusal of a retry must not make the batch look as if it had no effect.
-            raise Unknown(f"some writes in the batch were refused, but the others may have taken effect: {one}")
+            raise Unknown(f"the batch may have been partly applied; at least one write was refused ({one})")
     if unknown is not None:  # A write may have taken effect before the token lost its permission.
         results = [
             undecided(unknown, one) if isinstance(one, Forbidden) and type(operation) is not Get else one

@@ -57,6 +57,6 @@ def separate_unreadable(event: Event[V]) -> Event[V]:
 
 def unreadable_error(codec: Codec[V], key: str, cause: Exception, value: bytes) -> Unreadable:
     """Return the error for a value whose decoding raised `cause`."""
-    error = Unreadable(f"the {codec.name} codec cannot decode the value of {key!r}: {type(cause).__name__}: {cause}")
+    error = Unreadable(f"the {codec.name} codec cannot decode the value of {key!r}: {cause} ({type(cause).__name__})")
     error.__cause__, error.value = cause, value
     return error.naming(key=key)

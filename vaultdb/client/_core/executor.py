@@ -201,10 +201,16 @@ class RequestExecutor:
             except SessionNotFound as error:
                 sessions.forget(write_id.session)
                 if self.now_ns() - started_ns > SESSION_TTL_MS * clock.NS_PER_MS // 2:
-                    raise Undecided(f"the session ended before the outcome of the write was known: {error}") from error
+                    raise Undecided(
+                        "the write may or may not have been applied, because the client's session ended before it was "
+                        "confirmed; check the data before retrying"
+                    ) from error
                 # If any attempt had been executed, the session would exist. So none was, and no delayed one will be.
                 if budget.backoff_s() is None:
-                    raise Unavailable(f"the call timed out before the write could be resent: {error}") from error
+                    raise Unavailable(
+                        "the write was not applied, because the client's session ended and the call timed out; "
+                        "try again"
+                    ) from error
             except BaseException as error:
                 if not isinstance(error, Rejected):
                     sessions.abandon(request, write_id, count)
@@ -330,7 +336,7 @@ class RequestExecutor:
                     if unknown is None and type(error) is not Unavailable:
                         raise
                     raise Unavailable(
-                        f"no node responded before the timeout: {node_error or unknown or error}"
+                        f"no node responded before the timeout ({node_error or unknown or error})"
                     ) from None
                 budget.log_retry(node_error or error)
             else:

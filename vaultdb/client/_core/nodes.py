@@ -179,14 +179,14 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
         try:
             found.append(_address_of(text))
         except ValueError as error:
-            faults.append(f"{text!r}: {error}")
+            faults.append(f"{text!r} ({error})")
     if faults and any("@" in text for text in _texts_of(nodes)):
         # The specific messages would quote the password.
         faults = ["an address must not contain a user name or password; use a token (VAULTDB_TOKEN)"]
     if not found and not faults:
-        faults.append("at least one host is needed, such as 127.0.0.1:11000")
+        faults.append("the address list is empty; specify at least one, such as 127.0.0.1:11000")
     if faults:
-        raise ConfigInvalid("the client's node addresses", faults)
+        raise ConfigInvalid("invalid node address", faults)
     return list(dict.fromkeys(found))
 
 
@@ -197,7 +197,7 @@ def scheme_of(nodes: str | Sequence[str]) -> str:
     found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
     if len(found) > 1:
         raise ConfigInvalid(
-            "the client's node addresses",
+            "invalid node address",
             [f"the URL schemes {' and '.join(sorted(found))} cannot be mixed; use the same one for all addresses"],
         )
     return next(iter(found), "")
@@ -219,7 +219,10 @@ def _address_of(text: str) -> tuple[str, int]:
             f"the scheme {parts.scheme} is not supported; use host:port, http://host:port or https://host:port"
         )
     if parts.path not in ("", "/") or parts.query or parts.username:
-        raise ValueError("an address must have the form host:port")
+        raise ValueError("expected host:port, without a path or query")
     name = parts.hostname or ""
-    host = hosts.canonical(name.removesuffix("."))
+    try:
+        host = hosts.canonical(name.removesuffix("."))
+    except ValueError as error:
+        raise ValueError(f"the host {error}") from error
     return host + "." * name.endswith("."), DEFAULT_PORT if parts.port is None else parts.port

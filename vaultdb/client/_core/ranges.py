@@ -104,7 +104,7 @@ class Paginator:
                     raise
                 failures += 1
                 if failures == _PAGE_ATTEMPTS or (pause_s := budget.backoff_s()) is None:
-                    raise CursorExpired(f"{node.name} cannot continue the scan: {error}") from error
+                    raise CursorExpired(f"the scan was interrupted and must be restarted ({error})") from error
             yield SleepStep(pause_s)
 
 

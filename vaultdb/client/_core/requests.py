@@ -455,8 +455,9 @@ def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
             key_of(key), convert(by), None if min is None else convert(min), None if max is None else convert(max)
         )
     except TypeError as error:
+        bounds = "".join(f", {name}={bound!r}" for name, bound in (("min", min), ("max", max)) if bound is not None)
         raise BadRequest(
-            f"an increment and its limits must be integers or Decimals; got by={by!r}, min={min!r}, max={max!r}"
+            f"the amount and limits of an increment must be int or Decimal values; got by={by!r}{bounds}"
         ) from error
 
 

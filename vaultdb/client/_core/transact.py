@@ -121,7 +121,7 @@ def _apply(writes: Sequence[Put | Delete | Increment], value: bytes | None) -> b
             raise NotANumber(f"the value of {shown(key)} is {shown(text)}, which is not a number").naming(key=key)
         if (value := decimals.add(number, Decimal(write.by))) is None:
             limit = f"the limit of {decimals.BYTES_MAX} characters"
-            raise OutOfRange(f"the exact sum for {shown(key)} would be longer than {limit}").naming(key=key)
+            raise OutOfRange(f"the result of incrementing {shown(key)} would exceed {limit}").naming(key=key)
     return value
 
 

@@ -401,7 +401,9 @@ class SseParser:
         try:
             return [self._event(text) for text in whole]
         except _MALFORMED as error:
-            raise Unavailable(f"could not parse an event from the node: {error!r}") from error
+            raise Unavailable(
+                "could not parse a watch event from the node; check that the client and server versions are compatible"
+            ) from error
 
     def _event(self, text: bytes) -> RawEvent:
         head, _, data = text.rpartition(b"\ndata: ")  # an event ends with its kind and its only line of data
@@ -409,7 +411,7 @@ class SseParser:
         if head.endswith(b"event: compacted"):
             raise compacted_error(document["oldest_revision"], document["reason"])
         if head.endswith(b"event: dropped"):
-            raise Unavailable(f"the node has ended the watch: {document['reason']}")
+            raise Unavailable(f"the watch was interrupted: {document['reason']}")
         changes = [(_key(row), None if row.get("deleted") else _value(row)) for row in document.get("changes", ())]
         author = document.get("by"), document.get("cause")
         return RawEvent(document["revision"], document["previous"], changes, document.get("time_ms", 0), *author)

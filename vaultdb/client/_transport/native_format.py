@@ -210,7 +210,9 @@ def decode_reply(request: Request, reply: Any) -> NodeReply:
             raise reply
         return _DECODERS[type(request)](request, reply)
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
-        raise Unknown(f"could not parse the node's response: {error!r}") from error
+        raise Unknown(
+            "could not parse the node's response; check that the client and server versions are compatible"
+        ) from error
 
 
 def _single_result(operation: Operation, reply: Any) -> NodeReply:
@@ -351,4 +353,4 @@ def _events_of(push: Sequence[Any]) -> Iterator[RawEvent]:
         _, _, code, message, revision = push
         if code == b"compacted":
             raise compacted_error(revision, message.decode())
-        raise Unavailable(f"the node has ended the watch: {message.decode()}")
+        raise Unavailable(f"the watch was interrupted: {message.decode()}")

@@ -107,7 +107,7 @@ class HttpWire:
         """
         events = self._events.feed(self._take_body())
         if self._is_complete and not events:
-            raise Unavailable("the node has ended the watch")
+            raise Unavailable("the node closed the watch stream")
         return events
 
     # Called by the parser.
