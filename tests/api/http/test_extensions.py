@@ -57,7 +57,7 @@ def extended(init_app: Callable[[flask.Flask], object]) -> ServedNode:
 
 def test_a_view_of_the_api_must_declare_its_rights(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(keys.get_key, "required_rights")
-    with pytest.raises(TypeError, match="GET /key/<key> must declare its rights"):
+    with pytest.raises(TypeError, match="GET /key/<key> has no @requires"):
         create_app()
 
 
@@ -200,7 +200,7 @@ def test_cors_and_tracing_work_as_in_the_manual() -> None:
     [
         ("no_such_module:init_app", "No module named"),
         ("json:init_app", "has no attribute"),
-        ("json:loads", "TypeError"),
+        ("json:loads", "must be str"),
         ("sys:exit", "SystemExit"),
         ("asyncio:sleep", "must not be async"),
     ],

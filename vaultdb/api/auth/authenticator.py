@@ -228,7 +228,8 @@ class Authenticator:
         principal = self.principal_of_certificate(name)
         if principal is None:
             raise Unauthorized(
-                f"the name {shown(name)} in the client certificate does not match a valid token, so {_TOKEN_REQUIRED}"
+                f"the client certificate was issued to {shown(name)}, but no valid token has that name;"
+                " create a token with that name, or authenticate with another token"
             )
         return principal
 

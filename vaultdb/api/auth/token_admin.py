@@ -145,7 +145,7 @@ def _requested_rights(spec: TokenSpec) -> Rights:
     """Return the rights that a new token is to have apart from its role. Raises BadRequest."""
     rights = token_table.rights_in(spec.model_dump())
     if spec.role is not None and any(rights):
-        raise BadRequest('a token cannot have both a role and rights of its own; omit either "role" or the rights')
+        raise BadRequest('the field "role" cannot be combined with "read", "write", "purge" or "may"')
     if spec.role is None and not any(rights):
         raise BadRequest('the new token has no rights; set one of the fields "role", "read", "write", "purge" or "may"')
     if JOIN in rights.may and rights != Rights(may=frozenset({JOIN})):

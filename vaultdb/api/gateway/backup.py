@@ -72,7 +72,7 @@ class CheckpointQuery(IpcQuery[CheckpointInfo]):
 
 def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> CheckpointInfo:
     if not succeeded:
-        raise Unavailable(f"could not create a checkpoint for the backup: {text}")
+        raise Unavailable(f"cannot start the backup on this node: {text}")
     return CheckpointInfo(text, index, revision)
 
 
@@ -145,12 +145,12 @@ class Backup:
         if seconds > SLOW_CLIENT_GRACE_S and sent_bytes < seconds * limits.BACKUP_RATE_BYTES_MIN:
             raise Unavailable(
                 f"the backup was aborted, because the client is too slow: it read only"
-                f" {sent_bytes} bytes in {seconds:.0f} s"
+                f" {sent_bytes / 2**20:.1f} MiB in {seconds:.0f} s"
             )
         if disks.free_bytes(self._directory) < self._reserve_bytes:
             raise Unavailable(
                 "the backup was aborted, because the node's free disk space is below disk.reserve_bytes"
-                f" ({self._reserve_bytes} bytes)"
+                f" ({self._reserve_bytes / 2**20:,.0f} MiB); free some space, or back up another node"
             )
 
     def _content(self, file: ManifestFile) -> Iterator[bytes]:
@@ -231,7 +231,9 @@ class BackupManager:
         try:
             manifest = checkpoint.load(directory)
         except (OSError, CorruptData) as error:
-            raise Unavailable(f"could not read the checkpoint for the backup: {error}") from error
+            raise Unavailable(
+                f"the backup failed, because this node cannot read its temporary copy: {error}"
+            ) from error
         created = datetime.fromtimestamp(wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         described = dataclasses.replace(manifest, cluster_id=cluster_id, created=created, version=__version__)
         return Backup(directory, described, partial(self._release, name), self._reserve_bytes, self._threads)

@@ -469,7 +469,7 @@ class Gateway(AwaitableKeys):
             handler = self._handlers[kind]
         except (BadRequest, TypeError, ValueError, KeyError) as error:
             raise BrokenInvariant(
-                f"another process of this node sent an invalid message of {len(frame)} bytes: {error!r}"
+                f"internal error: another process of this node sent an invalid message ({len(frame)} bytes)"
             ) from error
         if instance_id == self.instance_id:
             handler(*fields)

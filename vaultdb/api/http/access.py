@@ -56,21 +56,21 @@ current_node = cast(Node, LocalProxy(_callers_node))
 def requires(right: str, *alternatives: str) -> Callable[[View], View]:
     """Declare the rights that admit a caller to a view. Any one of them is enough."""
     if unknown := {right, *alternatives} - {PUBLIC, ANY_TOKEN, KEYS, PURGE, WRITE, *CLUSTER_RIGHTS}:
-        raise ValueError(f"there is no right named {unknown.pop()!r}; check the arguments of @requires")
+        raise ValueError(f'unknown right "{unknown.pop()}" in @requires')
     if alternatives and PUBLIC in (right, *alternatives):
         raise ValueError("PUBLIC cannot be combined with other rights in @requires")
-    return _marker("required_rights", (right, *alternatives))
+    return _marker("requires", "required_rights", (right, *alternatives))
 
 
 def audited(event: str) -> Callable[[View], View]:
     """Record each call of a view in the audit log, including refused calls."""
-    return _marker("audit_event", event)
+    return _marker("audited", "audit_event", event)
 
 
-def _marker(name: str, value: object) -> Callable[[View], View]:
+def _marker(decorator: str, name: str, value: object) -> Callable[[View], View]:
     def mark(view: View) -> View:
         if vars(view).get(name, value) != value:
-            raise ValueError(f"the view {view.__name__} has two decorators that set {name}; keep only one")
+            raise ValueError(f"the function {view.__name__}() has conflicting @{decorator} decorators")
         setattr(view, name, value)
         return view
 

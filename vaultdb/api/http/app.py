@@ -50,7 +50,7 @@ def create_app(extensions: Sequence[str] = ()) -> ApiFlask:
     app.routes = app.extensions[openapi.ROUTES_KEY] = openapi.routes_of(app)
     for route in app.routes.values():
         if not route.rights:
-            raise TypeError(f"the view of {route.method} {route.path} must declare its rights with @requires")
+            raise TypeError(f"the view function for {route.method} {route.path} has no @requires decorator")
     app.after_request(_finish_response)
     app.register_error_handler(exceptions.HTTPException, _on_http_exception)
     app.register_error_handler(Exception, _on_exception)
@@ -73,7 +73,10 @@ def _load_extension(app: flask.Flask, name: str) -> None:
         init_app(app)
     except (Exception, SystemExit) as error:
         logger("api.http").error("extension failed", extension=name, exc_info=error)
-        fault = f'cannot load "{name}": {type(error).__name__}: {error}; fix the extension or remove it from the list'
+        reason = f"{type(error).__name__}: {error}"
+        if type(error) in (TypeError, ValueError, ModuleNotFoundError):  # Their messages are clear without the type.
+            reason = str(error) or reason
+        fault = f'cannot load "{name}" ({reason}); fix the extension or remove it from this setting'
         raise errors.ConfigInvalid("api.extensions", [fault]) from error
 
 

@@ -86,7 +86,9 @@ def _reply_of(view_name: str, returned: Any) -> Reply:
     if is_typeddict(returned):
         return Reply(returned)
     if get_origin(returned) is not Annotated:
-        raise TypeError(f"the view {view_name} must be annotated to return a TypedDict or `Annotated[T, Model]`")
+        raise TypeError(
+            f"the return type of the view function {view_name}() must be a TypedDict or Annotated[T, Model]"
+        )
     kind, described = get_args(returned)
     reply = described if isinstance(described, Reply) else Reply(described)
     return replace(reply, model=kind) if is_typeddict(kind) else reply

@@ -104,7 +104,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
     _checked_sequence(sequence)
     if not 1 <= lowest <= sequence:
         raise BadRequest(
-            f"the session's lowest unacknowledged sequence number is {lowest};"
+            f'the session parameter "lowest" is {lowest};'
             f" it must be between 1 and this write's sequence number ({sequence})"
         )
     return IdempotencyKey(session=parse_session(session), sequence=sequence, lowest=lowest)
@@ -113,7 +113,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
 def from_key(key: bytes) -> IdempotencyKey:
     """Identify a write by a key that the client chose. Raises BadRequest."""
     if not is_valid_key(key):
-        what = f"1 to {limits.IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters, without a comma"
+        what = f"1 to {limits.IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters, with no spaces or commas"
         raise BadRequest(f"Idempotency-Key is {shown(key.decode('latin-1'))}; it must be {what}")
     return IdempotencyKey(key=key)
 

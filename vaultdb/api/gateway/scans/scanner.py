@@ -62,7 +62,7 @@ class Scanner:
         self._history = history
         self.cursors = CursorCodec()
         self._timeout_ms = timeout_ms
-        self._page_limit = ConcurrencyLimit(PAGES_MAX, "page reads")
+        self._page_limit = ConcurrencyLimit(PAGES_MAX, "scan requests")
         self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streamed scans and key counts")
         self.stopping = False
 

@@ -320,9 +320,11 @@ class WatchStream:
                 return None
             follows = changes.events[0][EVENT_REVISION] if changes.events else changes.oldest
             if follows > self.position + 1:
-                raise _WatchEnded(
-                    self._encoder.compacted(follows, f"the changes after revision {self.position} are no longer kept")
+                message = (
+                    f"the changes after revision {self.position} are no longer kept on this node;"
+                    " read the keys again and start a new watch"
                 )
+                raise _WatchEnded(self._encoder.compacted(follows, message))
             events = changes.events[:CHUNK_EVENTS_MAX]
         if not events:
             return None

@@ -85,7 +85,10 @@ async def scan(
         fields = [("Cache-Control", "no-store"), *responses.text_headers(responses.state_headers(*stream.state))]
         return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)
     if (query.limit or 0) > PAGE_KEYS_MAX:
-        raise BadRequest(f"the parameter limit must be a number from 1 to {PAGE_KEYS_MAX}, unless the scan is streamed")
+        raise BadRequest(
+            f"the parameter limit must be a number from 1 to {PAGE_KEYS_MAX};"
+            f' to stream more keys, send the header "Accept: {ndjson.MEDIA_TYPE}"'
+        )
     state, cursor, rows = await current_node.scans.page(spec, json_rows.rows)
     page = f'{{"revision":{state.revision},"keys":[{",".join(rows)}],{ndjson.continuation(cursor)}}}\n'
     return responses.page(JSON_TYPE, page.encode(), responses.state_headers(*state))

@@ -52,8 +52,8 @@ class WriteHeaders(RequestHeaders):
         self.idempotency_key: IdempotencyKey | None = None if key is None else from_key(key)
         if session is not None:
             if (found := _SESSION.fullmatch(session)) is None:
-                form = "<session in hex>; seq=<number>; lowest=<lowest unacknowledged number>"
-                raise BadRequest(f"Vaultdb-Session is {shown(session.decode('latin-1'))}; it must be {form}")
+                form = '"<hexadecimal session id>; seq=<number>; lowest=<number>"'
+                raise BadRequest(f"Vaultdb-Session is {shown(session.decode('latin-1'))}; it must have the form {form}")
             self.idempotency_key = from_session(found[1], int(found[2]), int(found[3]))
 
 

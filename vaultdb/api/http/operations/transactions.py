@@ -7,7 +7,7 @@ from typing_extensions import TypedDict
 
 from vaultdb import decimals, limits
 from vaultdb.api.http.protocol import json_body
-from vaultdb.api.http.protocol.json_body import Base64, Count, Key, Text, TtlMs, WrongType
+from vaultdb.api.http.protocol.json_body import Base64, Count, Key, Text, TtlMs, WrongFormat
 from vaultdb.api.http.protocol.json_rows import value_fields
 from vaultdb.api.model.operations import compare_range, parse_operation
 from vaultdb.api.model.results import WriteResult
@@ -18,7 +18,7 @@ from vaultdb.kv.commands import RELATIONS, Command
 
 def _number(value: Any) -> bytes:
     if type(value) not in (int, str):  # JSON libraries round fractions to binary floating point.
-        raise WrongType('an integer, or a decimal number in a string such as "100.25"')
+        raise WrongFormat('an integer, or a decimal number in a string such as "100.25"')
     return str(value).encode(errors="replace")
 
 
@@ -26,7 +26,7 @@ def _amount(value: Any) -> commands.Amount:
     if type(value) is int and commands.INTEGER_MIN <= value <= commands.INTEGER_MAX:
         return value
     if type(value) is not str or not decimals.has_point_or_exponent(text := value.encode(errors="replace")):
-        raise WrongType('a 64-bit integer, or a string with a decimal point or an exponent, such as "100.0"')
+        raise WrongFormat('a 64-bit integer, or a string with a decimal point or an exponent, such as "100.0"')
     return text
 
 

@@ -28,7 +28,7 @@ def checked_key(key: bytes) -> bytes:
         try:
             key.decode()
         except UnicodeDecodeError as error:
-            raise BadRequest(f"the key in the path is not UTF-8: {error.reason} at byte {error.start}") from error
+            raise BadRequest(f"the key in the path is not UTF-8 (invalid byte at offset {error.start})") from error
     return key
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from vaultdb.errors import BadRequest, shown
+from vaultdb.errors import BadRequest
 from vaultdb.kv import commands
 
 Condition = tuple[int, int, int]
@@ -51,7 +51,7 @@ def _revisions(name: str, value: bytes, *, may_be_weak: bool = True) -> tuple[in
     usable = [int(tag) for weak, tag in tags if _REVISION.fullmatch(tag) and (may_be_weak or not weak)]
     revisions = tuple(dict.fromkeys(revision for revision in usable if revision < 2**63))
     if not revisions or len(tags) > TAGS_MAX or _TAG.sub(b"", value).strip(b" \t,"):
-        kind = "" if may_be_weak else ", without W/"
-        what = f'* or up to {TAGS_MAX} entity tags (each a revision in quotes, such as "7"{kind})'
-        raise BadRequest(f"{name} is {shown(value.decode('latin-1'))}; it must be {what}")
+        hint = " (weak tags with W/ are not allowed)" if b"W/" in value and not may_be_weak else ""
+        what = f'* or up to {TAGS_MAX} revisions, each in double quotes, such as "7"'
+        raise BadRequest(f"the {name} header is invalid; it must be {what}{hint}")
     return revisions

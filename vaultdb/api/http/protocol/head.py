@@ -25,8 +25,10 @@ def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> No
     if version not in ("1.1", "1.0"):
         raise BadRequest(f"HTTP/{version} is not supported; use HTTP/1.1")
     hosts = [value for name, value in headers if name == b"host"]
-    if len(hosts) != 1 and (hosts or version == "1.1"):
-        raise BadRequest(f"the request has {len(hosts) or 'no'} Host headers; it must have exactly one")
+    if not hosts and version == "1.1":
+        raise BadRequest("the Host header is missing; HTTP/1.1 requires it")
+    if len(hosts) > 1:
+        raise BadRequest(f"the request has {len(hosts)} Host headers; it must have exactly one")
     if hosts and _HOST.fullmatch(hosts[0]) is None:
         raise BadRequest("the Host header must have the form host or host:port")
     if method == b"CONNECT":

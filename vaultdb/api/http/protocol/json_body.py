@@ -178,6 +178,10 @@ class WrongType(ValueError):
     """The value is not of the type that the field takes. The message names that type."""
 
 
+class WrongFormat(WrongType):
+    """Like WrongType, for a field whose value can be invalid even if its JSON type is correct."""
+
+
 def model(*variants: str, example: Mapping[str, Any] | None = None) -> Callable[[T], T]:
     """Decorate the TypedDict of a JSON object in a request.
 
@@ -252,7 +256,8 @@ def _reason(error: ErrorDetails) -> str:
     if error["type"] == "missing":
         return "is missing"
     if wanted := _WANTED_TYPES.get(error["type"]) or error.get("ctx", {}).get("error"):
-        return f"is {type_name(error['input'])}; it must be {wanted}"
+        found = "invalid" if isinstance(wanted, WrongFormat) else type_name(error["input"])
+        return f"is {found}; it must be {wanted}"
     value = type_name(error["input"]) if isinstance(error["input"], list | tuple) else json.dumps(error["input"])[:60]
     return f"{re.sub('^[A-Za-z]+ should', 'must', error['msg'])}; it is {value}"
 
@@ -290,7 +295,7 @@ def _decode_base64(value: Any) -> bytes:
     try:
         return binascii.a2b_base64(value, strict_mode=True)
     except (TypeError, ValueError) as error:
-        raise WrongType("base64 with padding (RFC 4648)") from error
+        raise WrongFormat("base64 with padding (RFC 4648)") from error
 
 
 # The builders in kv/commands.py enforce the limits that only appear in the JSON Schemas here.

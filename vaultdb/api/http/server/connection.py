@@ -360,8 +360,8 @@ class HttpConnection(asyncio.Protocol):
         self._charged_bytes = len(self._body)
         if self._shared.unfinished_bytes > limits.API_OUTBOX_BYTES_MAX:
             raise Busy(
-                f"this node is receiving too much request data at once (the limit is {limits.API_OUTBOX_BYTES_MAX}"
-                " bytes); try again later"
+                "this node is receiving too much request data at once"
+                f" (the limit is {limits.API_OUTBOX_BYTES_MAX // 2**20} MiB); try again later"
             )
 
     def _dispatch_cached(self, key: bytes, head: ParsedHead, body: bytes) -> None:

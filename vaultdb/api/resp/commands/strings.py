@@ -231,7 +231,7 @@ def add_floats(current: Decimal, delta: Decimal) -> bytes:
     text = f"{total:f}"
     text = text.rstrip("0").rstrip(".") if "." in text else text
     if len(text) > _FLOAT_CHARACTERS_MAX:
-        raise CommandError(f"ERR the exact sum would exceed the limit of {_FLOAT_CHARACTERS_MAX} characters")
+        raise CommandError(f"ERR the result of the increment would be longer than {_FLOAT_CHARACTERS_MAX} characters")
     return b"0" if text == "-0" else text.encode()
 
 

@@ -41,8 +41,11 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             writes_keys = inner.writes and isinstance(inner, KeyCommand)
             if writes_keys and inner_plan is None and idempotency_key.key:
                 return None
-            hint = ("; use VAULT.IDEMPOTENT instead") if idempotency_key.session and writes_keys else ""
-            raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once{hint}")
+            if idempotency_key.session and writes_keys:
+                raise BadRequest(
+                    f"VAULT.ONCE cannot run this {inner.name.upper()} command; use VAULT.IDEMPOTENT instead"
+                )
+            raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once")
 
         async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
             """Execute a wrapped command that is not a single command of the state machine: a batch, or a write that

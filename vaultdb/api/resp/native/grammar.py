@@ -104,7 +104,10 @@ def parse_level(text: bytes) -> ConsistencyLevel:
             name, min_revision=levels.parse_number("the revision in session:REVISION", bound, 0, levels.REVISION_MAX)
         )
     if name == "bounded":
-        return ConsistencyLevel(name, levels.parse_number("the time in bounded:MS", bound, 0, levels.STALENESS_MS_MAX))
+        return ConsistencyLevel(
+            name,
+            levels.parse_number("MS (milliseconds) in the read level bounded:MS", bound, 0, levels.STALENESS_MS_MAX),
+        )
     if not bound and name in ("linearizable", "stale"):
         return LINEARIZABLE if name == "linearizable" else STALE
     raise BadRequest(f"the read level is {shown(text)}; it must be linearizable, session:REVISION, bounded:MS or stale")

@@ -346,7 +346,7 @@ class OptimisticExecutor:
         """
         keys = _with_read_ahead(attempt, missing.keys)
         if len(attempt.found) + len(keys) + len(attempt.listed) > limits.COMMAND_OPERATIONS_MAX:
-            raise CommandError(f"ERR the script exceeds the limit of {limits.COMMAND_OPERATIONS_MAX} keys")
+            raise CommandError(f"ERR a script can access at most {limits.COMMAND_OPERATIONS_MAX} keys")
         for pattern in missing.patterns:
             attempt.listed[pattern] = await matching_keys(attempt.transaction.node, pattern, attempt.transaction.level)
         attempt.subscribers.update((channel, self._count_subscribers(channel)) for channel in missing.channels)
