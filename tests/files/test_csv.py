@@ -220,7 +220,7 @@ def test_concatenated_headerless_files_may_have_a_bom_between_them(path: Path) -
 def test_an_extra_column_is_not_dropped_silently(path: Path) -> None:
     text = "value,a note,key\n1,x,a\n"
     with pytest.raises(
-        UnreadableFile, match="--value value to import only that column, or --value value --value 'a note'"
+        UnreadableFile, match="`--value value` to import only that column, or `--value value --value 'a note'`"
     ):
         read(path, text)
     assert pairs(read(path, text, values=("value",))) == {"a": "1"}

@@ -87,7 +87,7 @@ def test_nothing_is_overwritten_unless_requested(tmp_path: Path) -> None:
     with pytest.raises(UnreadableFile, match="--force"):
         exporter.check_target(target, is_directory=False, is_forced=False)
     exporter.check_target(target, is_directory=False, is_forced=True)
-    with pytest.raises(UnreadableFile, match="there is no directory"):
+    with pytest.raises(UnreadableFile, match=r"the directory .* does not exist"):
         exporter.check_target(tmp_path / "none" / "x.csv", is_directory=False, is_forced=False)
     with pytest.raises(UnreadableFile, match="new or an empty directory"):
         exporter.check_target(tmp_path, is_directory=True, is_forced=True)

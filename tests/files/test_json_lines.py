@@ -63,7 +63,7 @@ def test_other_objects_need_the_key_field_to_be_specified(path: Path) -> None:
         ('{"key": "a", "value_base64": "!"}', "value_base64"),
         ('{"key": "\\ud800", "value": ""}', "incomplete character"),
         ('{"key": "a", "value": ""} {}', "after the JSON object"),
-        ('"a"', "must start with '{'"),
+        ('"a"', "expected '{'"),
     ],
 )
 def test_a_bad_line_is_reported_with_the_reason(path: Path, line: str, reason: str) -> None:
@@ -116,7 +116,7 @@ def test_objects_in_a_document_are_identified_by_their_first_line(path: Path) ->
     text = '[\n  {"key": "a",\n   "value": "1"},\n  7,\n  {"key": "b"},\n  {\n  "key": "c", "value": "2"}\n]\n'
     good, number, bad, last = read(path, text)
     assert (good, last) == (ImportRecord(2, "a", b"1"), ImportRecord(6, "c", b"2"))
-    assert str(number) == "line 4: not a JSON object: a JSON object must start with '{' at column 1"
+    assert str(number) == "line 4: not a JSON object: expected '{' at column 1"
     assert str(bad) == 'line 5: there is no field "value" (available fields: "key")'
 
 

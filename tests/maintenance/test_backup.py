@@ -58,6 +58,7 @@ from vaultdb.kv.machine import AppliedPosition
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.rows import formats
 from vaultdb.maintenance import backup, progress, recover, restore, verify
+from vaultdb.maintenance.progress import size_text
 from vaultdb.raft.membership import Membership
 from vaultdb.runtime import checkpoint, disks, failpoints, logs, verified_backups
 from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest
@@ -298,7 +299,7 @@ def test_a_truncated_stream_leaves_nothing(original: Path, tmp_path: Path) -> No
         len(data) - 1024,
         *range(0, len(data), 997),
     }:
-        with pytest.raises(Unavailable, match=f"after {size_bytes} of {len(data)} bytes"):
+        with pytest.raises(Unavailable, match=f"after {size_text(size_bytes)} of {size_text(len(data))}"):
             received(data[:size_bytes], tmp_path / "b", len(data))
         assert_nothing_is_left(tmp_path / "b")
 
@@ -743,7 +744,7 @@ def test_a_running_cluster_is_refused(original: Path, config: Config) -> None:
 
 def test_insufficient_space_is_detected_before_anything_is_created(original: Path, config: Config) -> None:
     huge = dataclasses.replace(verify.load(original), files=(checkpoint.ManifestFile("000001.sst", 1 << 60, "0" * 64),))
-    with pytest.raises(IoFailed, match="bytes free"):
+    with pytest.raises(IoFailed, match="not enough disk space"):
         restore.restore(config, original, huge, 10, ignore)
     assert not config.data_path.exists()
 

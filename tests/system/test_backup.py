@@ -214,7 +214,7 @@ def test_rebuilding_needs_a_quorum_and_for_the_leader_also_force(cluster: LocalC
     one, two = set(range(NODES)) - {cluster.leader()}
     cluster.kill(one)
     refused = cluster.launch("rebuild", f"node{two}", is_checked=False)
-    assert "1 of the other voters are connected, but a quorum requires 2" in refused.stderr
+    assert "can reach 1 of the other voters, but a quorum requires 2" in refused.stderr
     assert cluster.put(two, "k", "w").status == 200, "the refusal has changed something"
 
 

@@ -84,7 +84,7 @@ def from_hex(text: bytes) -> bytes:
     try:
         return bytes.fromhex(digits.removeprefix(b"0x").decode())
     except ValueError as error:
-        raise click.UsageError(f"the value is not valid hexadecimal: {error}") from error
+        raise click.UsageError("the value is not valid hexadecimal; use two digits (0-9, a-f) per byte") from error
 
 
 def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:

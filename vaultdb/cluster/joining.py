@@ -96,7 +96,9 @@ class JoinedIdentity:
         except OSError as error:
             raise IoFailed(f"{path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, ConfigInvalid) as error:
-            raise WrongIdentity(f"{path} is not a valid node identity file: {error}") from error
+            raise WrongIdentity(
+                f"{path} is not a valid node identity file; it is damaged or was edited incorrectly"
+            ) from error
 
 
 def join(

@@ -35,7 +35,8 @@ def check_complete(top: Path) -> None:
     """Raise UnreadableFile if `top` contains the temporary directory of an unfinished export."""
     for path in top.glob(PARTIAL_NAME.format("*")):
         raise UnreadableFile(
-            f"the directory is incomplete: {path.name} belongs to an export that is in progress or was killed"
+            f"an export to this directory is in progress or was killed. Wait for it to finish, or delete {path}"
+            " and export again"
         )
 
 
@@ -109,9 +110,9 @@ def write(top: Path, key: str, value: bytes) -> None:
                 stream.write(value)
     except FileExistsError:
         raise UnreadableFile(
-            f"{shown(key)} would have the same file name as another key; export as JSON Lines instead"
+            f"the key {shown(key)} would have the same file name as another key; export as JSON Lines instead"
         ) from None
     except OSError as error:
         raise UnreadableFile(
-            f"{shown(key)} cannot be a file name: {error.strerror}; export as JSON Lines instead"
+            f"the key {shown(key)} cannot be a file name ({error.strerror}); export as JSON Lines instead"
         ) from error

@@ -99,7 +99,7 @@ def _move_up(partial: Path, target: Path) -> None:
 def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
     """Raise UnreadableFile if the export cannot be written to `target`, or would overwrite data."""
     if not target.parent.is_dir():
-        raise UnreadableFile(f"there is no directory {target.parent}")
+        raise UnreadableFile(f"the directory {target.parent}/ does not exist")
     if is_directory and not disks.is_empty_or_missing(target):
         if target.is_dir():
             directory.check_complete(target)

@@ -132,7 +132,7 @@ def fields_of(line: str) -> dict[str, str]:
     fields: dict[str, str] = {}
     at = _after_space(line, 0)
     if line[at : at + 1] != "{":
-        raise json.JSONDecodeError("a JSON object must start with '{'", line, at)
+        raise json.JSONDecodeError("expected '{'", line, at)
     at = _after_space(line, at + 1)
     while line[at : at + 1] != "}" or fields:
         if line[at : at + 1] != '"':
@@ -187,7 +187,7 @@ def _text(fields: dict[str, str], name: str) -> str:
         advice = "; choose the key with --key" if name == "key" else ""
         raise ValueError(f"there is no field {shown(name)} (available fields: {names}{more}){advice}") from None
     if literal == "null":
-        raise ValueError(f"the field {shown(name)} is null")
+        raise ValueError(f"the field {shown(name)} is null, which cannot be imported")
     return text_of(literal)
 
 

@@ -156,7 +156,7 @@ class TransferStore:
                 return
             else:
                 raise Unavailable(
-                    f"{address} stopped sending keys before the end of the range: {row.get('error', row)}"
+                    f"{address} failed before sending all the requested keys (error code: {row.get('error', 'none')})"
                 )
 
     def _request(self, method: str, path: str, body: bytes = b"", headers: Headers = ()) -> dict[str, Any]:

@@ -53,7 +53,10 @@ def check_target(target: Path) -> None:
     if not os.access(nearest, os.W_OK | os.X_OK):
         raise Unavailable(f"cannot create the backup: {nearest} is not writable")
     if partial.exists():
-        raise Unavailable(f"{partial} belongs to a backup that is in progress or was interrupted; delete it first")
+        raise Unavailable(
+            f"{partial} belongs to a backup that is in progress or was interrupted; if no backup is running,"
+            " delete it and try again"
+        )
     if not disks.is_empty_or_missing(target):
         raise Unavailable(f"{target} is not empty; back up to a new or empty directory")
 
@@ -155,8 +158,8 @@ def _unpack(tar: _TarReader, directory: Path) -> Manifest:
     for file in manifest.files:
         if tar.member() != (file.name, file.bytes):
             raise CorruptData(
-                f"the backup does not match its manifest: the file {file.name} is missing, out of order, or not"
-                f" {file.bytes} bytes long; run the backup again"
+                f"the backup does not match its manifest: the file {file.name} is missing, out of order, or"
+                " the wrong size; run the backup again"
             )
         _write(tar.content(file.bytes), file, directory)
     tar.finish()
@@ -173,7 +176,9 @@ def _write(content: Iterator[bytes], file: ManifestFile, directory: Path) -> Non
                 view = view[output.write(view) :]
         os.fsync(output.fileno())
     if digest.hexdigest() != file.sha256:
-        raise CorruptData(f"{file.name} arrived damaged: its checksum does not match the manifest")
+        raise CorruptData(
+            f"the backup file {file.name} is damaged: its checksum does not match the manifest; run the backup again"
+        )
 
 
 class _TarReader:
@@ -229,10 +234,9 @@ class _TarReader:
         return data
 
     def _broken(self, reason: str) -> Unavailable:
-        came = self._size_bytes - self._left
+        received, total = progress.size_text(self._size_bytes - self._left), progress.size_text(self._size_bytes)
         return Unavailable(
-            f"the backup was interrupted after {came} of {self._size_bytes} bytes: {reason}; the incomplete copy was"
-            " deleted"
+            f"the backup was interrupted after {received} of {total} ({reason}); the incomplete copy was deleted"
         )
 
 

@@ -448,7 +448,8 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
     needed = len(voters) // 2 + 1  # a quorum for the removal; the later promotion needs no larger one
     if connected < needed:
         raise Unavailable(
-            f"{name} cannot be rebuilt: {connected} of the other voters are connected, but a quorum requires {needed}"
+            f"{name} cannot be rebuilt: the leader can reach {connected} of the other voters, but a quorum requires"
+            f" {needed}; check the other nodes with `vaultdb status`"
         )
     if document["leader"] == row["id"] and not force:
         raise Unavailable(

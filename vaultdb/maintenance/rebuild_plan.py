@@ -51,7 +51,7 @@ class RebuildPlanFile:
             raise IoFailed(f"{self.path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, RecursionError, ConfigInvalid) as error:
             raise Unavailable(
-                f"{self.path} is not a valid rebuild plan: {error}; delete it, and run the rebuild again"
+                f"{self.path} is not a valid rebuild plan; delete the file, and run the rebuild again"
             ) from error
 
     def write(self, plan: RebuildPlan) -> None:

@@ -142,7 +142,7 @@ def finish(config: Config) -> RecoveryResult | None:
     except OSError as error:
         raise IoFailed(f"{error.filename or plan}: {error.strerror}") from error
     except (ValueError, TypeError) as error:  # the file was written durably, so this is damage
-        raise CorruptData(f"{plan} is not a valid recovery plan: {error}") from error
+        raise CorruptData(f"cannot finish the interrupted recovery, because the file {plan} is damaged") from error
     finally:
         lock.release()
     return result

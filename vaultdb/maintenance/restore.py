@@ -29,6 +29,7 @@ from vaultdb.consensus.members.new_log import create_log
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
 from vaultdb.maintenance import restored_tokens
 from vaultdb.maintenance.owner import copy_owner
+from vaultdb.maintenance.progress import size_text
 from vaultdb.net import hosts
 from vaultdb.runtime import checkpoint, clock, disks
 from vaultdb.runtime.checkpoint import Manifest, ManifestFile
@@ -187,7 +188,10 @@ def check_free_space(directories: Sequence[Path], copy_bytes: int) -> None:
         needed[existing.stat().st_dev] += copy_bytes
         free_bytes, needed_bytes = disks.free_bytes(existing), needed[existing.stat().st_dev]
         if free_bytes < needed_bytes:
-            raise IoFailed(f"{existing} has {free_bytes} bytes free, but the restore needs at least {needed_bytes}")
+            raise IoFailed(
+                f"not enough disk space in {existing}: the restore needs at least {size_text(needed_bytes)}, but only"
+                f" {size_text(free_bytes)} is free"
+            )
 
 
 @contextlib.contextmanager

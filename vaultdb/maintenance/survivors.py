@@ -139,7 +139,7 @@ def _cannot_compare(probed: ProbedNode, reason: str) -> Unavailable:
     retry = "Try again with the root token" if probed.node.config.security.tokens else "Try again"
     return Unavailable(
         f"{name} is running and may have more data, but it cannot be checked: {reason}. {retry}, or stop {name} and"
-        f" compare the logs with `log verify`. If it is not a survivor, add --ignore {name}"
+        f" compare the logs with `log verify`. To recover without its data, add --ignore {name}"
     )
 
 

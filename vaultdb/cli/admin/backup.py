@@ -124,7 +124,9 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
         keys = verify.verify_and_describe(directory, captured.manifest, configuration.backup.target_dir)
     except CorruptData as error:
         backup.discard(directory, captured.manifest, keep_directory=existed)
-        raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
+        raise CorruptData(
+            f"the backup was deleted, because the data in {source} failed verification ({error})"
+        ) from error
     target.finish(captured.manifest, keys, started_ns)
     click.echo(
         f"The backup contains all data of {source}, up to term {captured.term}, index {captured.manifest.index}."
@@ -167,8 +169,8 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
             backup.discard(directory, manifest, keep_directory=existed)
         source_name = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
         raise CorruptData(
-            f"{source_name} has damaged data, so the backup was deleted: {error}. Use --node to back up another node,"
-            f" and then rebuild {source_name}"
+            f"{source_name} has damaged data, so the backup was deleted ({error}). Use --node to back up another"
+            f" node, and then rebuild {source_name}"
         ) from error
     target.finish(manifest, keys, started_ns)
     return manifest.index

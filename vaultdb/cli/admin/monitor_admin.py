@@ -48,8 +48,8 @@ class MonitorAdmin(ClusterAdmin):
             answer = self._request(host, port, method, _PATH, body)
         except NotReached as error:
             raise Unavailable(
-                f"cannot reach the monitor: {error}. Check that it is running, and that monitor.host and monitor.port"
-                " are correct"
+                f"the monitor is not responding ({error}). Check that it is running, and that monitor.host and"
+                " monitor.port are correct"
             ) from error
         if answer.get("cluster") != self._config.cluster.name:
             raise Unavailable(

@@ -62,7 +62,7 @@ async def _show(clients: Mapping[str, StatusClient], rows: int, *, as_json: bool
     try:
         document = await _collect(clients)
         if not document["nodes"]:
-            raise Unavailable("cannot get load statistics from any node: " + "; ".join(_missing(document)))
+            raise Unavailable("\n  ".join(["cannot get load statistics from any node:", *_missing(document)]))
         if as_json:
             click.echo(json.dumps(document, indent=2))
         elif not output.is_terminal():

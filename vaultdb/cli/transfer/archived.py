@@ -50,8 +50,8 @@ def exported(
         except (Unavailable, ConfigInvalid) as error:
             if running := _running_node(options, nodes, cacert):
                 raise Unavailable(
-                    f"cannot get the list of purged keys from {running}: {error}. Check your token. Alternatively, stop"
-                    " the nodes and try again, but purges that have not been archived will then be ignored"
+                    f"cannot get the list of purged keys from {running} ({error}). Check your token, or stop the"
+                    " nodes and try again. With the nodes stopped, only the purges recorded in the archive are applied"
                 ) from error
             _warn(f"the cluster cannot be reached, so only the purges recorded in the archive are applied: {error}")
         keys = resources.enter_context(archived_keys(archive, timeline, moment, prefix, store, _warn))

@@ -50,12 +50,12 @@ def json_report_on_error(report: dict[str, Any], *, as_json: bool, err: bool = F
 
 
 @contextlib.contextmanager
-def errors_prefixed_with(file: str) -> Iterator[None]:
-    """Prefix the message of an UnreadableFile from the block with the file name."""
+def errors_prefixed_with(prefix: str) -> Iterator[None]:
+    """Prefix the message of an UnreadableFile from the block with the operation that failed."""
     try:
         yield
     except UnreadableFile as error:
-        raise UnreadableFile(f"{file}: {error}") from error
+        raise UnreadableFile(f"{prefix}: {error}") from error
 
 
 class ClusterAccess(NamedTuple):

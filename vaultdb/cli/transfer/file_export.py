@@ -45,7 +45,10 @@ def run(
     if is_stream and kind == "directory":
         raise click.UsageError("--format directory requires a directory path, and cannot write to a stream.")
     report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
-    with common.json_report_on_error(report, as_json=as_json, err=is_stream), common.errors_prefixed_with(file):
+    with (
+        common.json_report_on_error(report, as_json=as_json, err=is_stream),
+        common.errors_prefixed_with(f"cannot export to {'standard output' if file == '-' else file}"),
+    ):
         encoding.check_name(coding)
         target = Path(file).resolve()
         if not is_stream:

@@ -33,7 +33,7 @@ def run(
     report: dict[str, Any] = {"file": file, "rows": 0, "written": 0, "revision": None, "faults_all": 0, "faults": []}
     with (
         common.json_report_on_error(report, as_json=as_json),
-        common.errors_prefixed_with(file),
+        common.errors_prefixed_with(f"cannot import {'standard input' if file == '-' else file}"),
         contextlib.ExitStack() as stack,
     ):
         # Connect first, so that a missing cluster is reported before a large file is checked for minutes.
@@ -92,8 +92,7 @@ def _write(
         raise UnreadableFile(f"{interrupted}: continue with --resume, or start from the beginning with --restart")
     if resume and before is None:
         raise UnreadableFile(
-            "cannot resume, because there is no earlier import of these rows into this cluster; omit --resume to start"
-            " a new import"
+            "there is no earlier import of these rows into this cluster; omit --resume to start a new import"
         )
     current = (
         before if before is not None and resume else ImportJournal.begin(journal_dir, cluster_id, checked.fingerprint)

@@ -109,7 +109,7 @@ def send_command(
         except FileNotFoundError as error:
             raise Unavailable("no launcher is running here; start the cluster with `vaultdb start`") from error
         except ConnectionRefusedError as error:
-            raise Unavailable("the launcher is no longer running; start the cluster first") from error
+            raise Unavailable("the launcher is no longer running; start the cluster with `vaultdb start`") from error
         except (OSError, ValueError) as error:
             raise Unavailable(f"the launcher did not answer: {error}") from error
     if not answer.get("ok"):
@@ -122,6 +122,8 @@ def _read_line(connection: socket.socket) -> bytes:
     while not line.endswith(b"\n"):
         part = connection.recv(_LINE_BYTES_MAX)
         line += part
-        if not part or len(line) > _LINE_BYTES_MAX:
-            raise ValueError(f"the connection was closed early, or the message is longer than {_LINE_BYTES_MAX} bytes")
+        if not part:
+            raise ValueError("the connection was closed unexpectedly")
+        if len(line) > _LINE_BYTES_MAX:
+            raise ValueError(f"the message is longer than {_LINE_BYTES_MAX} bytes")
     return line

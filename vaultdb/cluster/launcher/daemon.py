@@ -29,7 +29,7 @@ class StartupPipe:
         try:
             self._send({"serves": serves})
         except BrokenPipeError as error:
-            raise Unavailable("the command that started the cluster was interrupted") from error
+            raise Unavailable("the cluster is shutting down, because `vaultdb start` was interrupted") from error
 
     def send_error(self, message: str) -> None:
         with contextlib.suppress(BrokenPipeError):

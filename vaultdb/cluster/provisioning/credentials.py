@@ -35,11 +35,8 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
     if not security.has_tls or not security.ca_file or not security.peers_file:
         advice = "`vaultdb config init --secure` creates a complete configuration"
         raise ConfigInvalid(
-            "security",
-            [
-                "cannot create certificates and keys unless cert_file, key_file, ca_file and peers_file are all set;"
-                f" {advice}"
-            ],
+            "cannot create certificates and keys",
+            [f"check that cert_file, key_file, ca_file and peers_file are all set in [security]; {advice}"],
         )
     nodes = {node.name: node.host for node in config.nodes}
     if host is not None:
@@ -116,7 +113,7 @@ def find_public_key(config: Config, name: str) -> str:
 def add_authority(config: Config) -> Path:
     """Create another CA, which signs all certificates from now on, and return the CA file. Earlier CAs stay trusted."""
     if not config.security.ca_file:
-        raise ConfigInvalid("security", ["cannot add a certificate authority, because ca_file is not set"])
+        raise ConfigInvalid("cannot add a certificate authority", ["security.ca_file is not set"])
     path = Path(config.security.ca_file)
     CertificateAuthority.create(path, config.cluster.name)
     return path

@@ -31,6 +31,7 @@ from vaultdb.storage.integrity import retained
 from vaultdb.storage.integrity.digest import StateDigest
 from vaultdb.storage.snapshots.inspection import open_read_only
 from vaultdb.storage.snapshots.replay import Until
+from vaultdb.supervisor.policy import describe
 
 _POLL_S = 0.2
 _ERRORS: dict[str, type[VaultError]] = {CorruptData.code: CorruptData, Unavailable.code: Unavailable}
@@ -76,7 +77,7 @@ def _run(config: Config, timeline: Timeline, target: int | str, scratch: Path, c
             with contextlib.suppress(subprocess.TimeoutExpired):
                 output, _ = process.communicate(timeout=_POLL_S)
     if process.returncode:
-        raise IoFailed(f"the test restore of the archive exited with status {process.returncode}")
+        raise IoFailed(f"the test restore of the archive {describe(process.returncode)}")
     result = json.loads(output.splitlines()[-1])
     if "code" in result:
         raise _ERRORS.get(result["code"], IoFailed)(result["message"]).naming(**result["about"])

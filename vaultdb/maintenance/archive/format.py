@@ -124,7 +124,7 @@ def decode(name: str, content: bytes) -> bytes:
             " that wrote it"
         )
     if header is None or int(header[1]) != VERSION or header[2] != _checksum(name, body := content[header.end() :]):
-        raise CorruptData(f"{name} is damaged: it does not match its checksum")
+        raise CorruptData(f"the archive file {name} is damaged: it does not match its checksum")
     return body
 
 

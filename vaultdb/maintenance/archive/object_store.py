@@ -38,13 +38,13 @@ class ObjectStore:
     def __init__(self, url: str, patience_ms: int) -> None:
         """Raises ConfigInvalid if the URL or the environment is unusable, or obstore is not installed."""
         if not re.fullmatch(ARCHIVE_URL_PATTERN, url):  # The message omits the URL, which may contain a password.
-            raise ConfigInvalid("the archive", [ARCHIVE_FORMS])
+            raise ConfigInvalid("invalid archive location", [f"it {ARCHIVE_FORMS}"])
         self.location = url
         try:
             from obstore import exceptions, store
         except ImportError as error:
             raise ConfigInvalid(
-                url, ["object storage requires the obstore package: pip install 'vaultdb[archive]'"]
+                url, ["object storage requires the obstore package; install it with `pip install 'vaultdb[archive]'`"]
             ) from error
         self._exceptions = exceptions
         self._patience_ms = patience_ms

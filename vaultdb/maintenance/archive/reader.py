@@ -147,7 +147,7 @@ class Timeline:
         for segment, reading in self.read_segments(after_index):
             if segment.first_index > next_index:
                 missing = f"the entries {next_index} to {segment.first_index - 1}"
-                raise damage or CorruptData(f"{self.path(fmt.LOG)} is missing {missing}")
+                raise damage or CorruptData(f"the archived log in {self.path(fmt.LOG)} is missing {missing}")
             if segment.end.index < next_index:
                 continue
             try:

@@ -237,7 +237,9 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
     if until != NO_LIMIT and _is_at_or_after(reached, until):
         return
     if (known := max(timeline.bases()[-1:] + timeline.checks()[-1:])).index > index:
-        raise CorruptData(f"{timeline.path('log')} is missing the entries {index + 1} to {known.index}")
+        raise CorruptData(
+            f"the archived log in {timeline.path('log')} is missing the entries {index + 1} to {known.index}"
+        )
     if until != NO_LIMIT:
         last = moment_text(revision, reached.time_ms)
         raise NotFound(f"the archive does not cover that time or revision: the timeline {timeline.name} ends at {last}")

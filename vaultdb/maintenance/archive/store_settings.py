@@ -77,7 +77,7 @@ def from_environment(url: str, environment: Mapping[str, str]) -> StoreSettings:
         try:
             options["root_certificate"] = Path(bundle).read_bytes()
         except OSError as error:
-            raise ConfigInvalid(url, [f"AWS_CA_BUNDLE: cannot read {bundle}: {error.strerror}"]) from error
+            raise ConfigInvalid(url, [f"cannot read the AWS_CA_BUNDLE file {bundle} ({error.strerror})"]) from error
     ignored = [name for name in (*provider.other_credentials, *provider.unsupported) if environment.get(name)]
     return StoreSettings(config, options, ignored)
 

@@ -77,7 +77,7 @@ def archive_tail(config: Config, store: Store) -> Position:
             if faults:
                 raise Unavailable(
                     f"revision {revision} is archived, but later writes may be missing, because a node's data cannot be"
-                    f" read: {' '.join(faults).rstrip('.')}"
+                    f" read. {' '.join(faults).rstrip('.')}"
                 )
             return head
     except OSError as error:

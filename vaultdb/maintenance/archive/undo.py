@@ -106,7 +106,7 @@ def archived_keys(
                 if cluster is None:
                     raise CorruptData(
                         "cannot check which keys were purged after the restore point, because the cluster is down and"
-                        f" the archive is damaged: {error}"
+                        f" the archive cannot be read ({error})"
                     ) from error
                 warn(f"the archive's latest state cannot be read: {error}")
         if cluster is not None and not is_complete:

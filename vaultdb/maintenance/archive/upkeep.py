@@ -252,7 +252,10 @@ class Upkeep:
 
     def _raise_if_cancelled(self, _bytes: int = 0) -> None:
         if self.cancelled.is_set():
-            raise Unavailable("archive maintenance was cancelled, because this archiver is no longer active")
+            raise Unavailable(
+                "archive maintenance was cancelled, because this process has stopped archiving; the next archiver to"
+                " run will resume it automatically"
+            )
 
     def _lease_guard(self) -> Callable[..., None]:
         """Return a function that raises Unavailable unless the lease has been held ever since this call. After a lapse,
@@ -263,7 +266,10 @@ class Upkeep:
         def require_lease(_bytes: int = 0) -> None:
             self._raise_if_cancelled()
             if not tenure or self._tenure() != tenure:
-                raise Unavailable("cannot modify the archive, because this archiver's lease has expired")
+                raise Unavailable(
+                    "cannot modify the archive, because this archiver's lease has expired and another archiver may"
+                    " have taken over; the active archiver will retry automatically"
+                )
 
         return require_lease
 
