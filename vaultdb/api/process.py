@@ -38,7 +38,7 @@ from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
+from vaultdb.runtime.supervisor_link import SupervisorLink, tune_allocator, tune_garbage_collector
 from vaultdb.wire.applied_table import AppliedTable
 
 TICK_S = 0.05
@@ -68,6 +68,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     asyncio.set_event_loop(loop)
     process = ApiProcess(node, supervision, loop, addresses)
     tune_garbage_collector()
+    tune_allocator()
     try:
         with timed_iterations(loop, LOOP_TIMER):
             loop.run_until_complete(process.serve(listeners))

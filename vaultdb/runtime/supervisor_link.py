@@ -16,6 +16,7 @@ import sys
 from types import FrameType
 from typing import get_args
 
+from vaultdb import limits
 from vaultdb.config import LogLevel
 from vaultdb.errors import ExitCode
 from vaultdb.runtime import logs
@@ -45,6 +46,7 @@ _COMMANDS_AT = 80
 """
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _YOUNG_OBJECTS = 20_000
 
 
@@ -153,3 +155,14 @@ def tune_garbage_collector() -> None:
     """
     gc.freeze()
     gc.set_threshold(_YOUNG_OBJECTS)
+
+
+def tune_allocator() -> None:
+    """Make glibc keep enough freed memory for several copies of the largest value. Without glibc, this is a no-op.
+
+    By default, it returns those buffers to the kernel, and the page faults of the next large request cost more than
+    the request itself.
+    """
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(_M_MMAP_THRESHOLD, 4 * limits.VALUE_BYTES_MAX)
+        mallopt(_M_TRIM_THRESHOLD, 16 * limits.VALUE_BYTES_MAX)
