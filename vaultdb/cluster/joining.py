@@ -96,9 +96,8 @@ class JoinedIdentity:
         except OSError as error:
             raise IoFailed(f"{path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, ConfigInvalid) as error:
-            raise WrongIdentity(
-                f"{path} is not a valid node identity file; it is damaged or was edited incorrectly"
-            ) from error
+            reason = f"the field {error} is missing" if isinstance(error, KeyError) else error
+            raise WrongIdentity(f"{path} is not a valid node identity file: {reason}") from error
 
 
 def join(

@@ -106,8 +106,9 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
                 " node, use `vaultdb rebuild`"
             )
         raise Unavailable(
-            f"cannot recover, because {name} is running in another cluster with the same name. Add this node to that"
-            " cluster without its old data. If that cluster lacks data that you need, stop all its nodes and try again"
+            f"cannot recover, because {name} is running in another cluster with the same name, probably after an"
+            " earlier recovery or restore. To join that cluster, move the local node's data directory aside, and add"
+            " the node as a new member. If that cluster lacks data that you need, stop all its nodes and try again"
         )
     if "last_term" not in consensus:
         raise _cannot_compare(

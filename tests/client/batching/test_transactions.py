@@ -190,7 +190,7 @@ def test_threads_share_requests_for_transactions(memory_node: MemoryNode) -> Non
     [
         ([{"txn": []}], 400, "must be a JSON object"),
         ([{"txn": {}}], 400, "no operation"),
-        ([{"txn": {"then": [{"get": "a"}]}, "if_revision": 1}], 400, "cannot be combined"),
+        ([{"txn": {"then": [{"get": "a"}]}, "if_revision": 1}], 400, "cannot have other fields"),
         ([{"txn": {"then": [{"txn": {}}]}}], 400, "operations[0]: then[0]: "),
         ([{"txn": {"then": [{"get": "a"}] * 11}}] * limits.BATCH_OPERATIONS_MAX, 413, "limit of 10000"),
     ],

@@ -52,7 +52,10 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
             return False
         manifest = load(directory)
         if manifest.index != index:
-            raise CorruptData(f"the snapshot {directory} is at log index {manifest.index}; it should be {index}")
+            raise CorruptData(
+                f"cannot install the snapshot {directory}: it is at log index {manifest.index}, but this node's log"
+                f" requires one at index {index}"
+            )
         for file in manifest.files:
             size_bytes = (directory / file.name).stat().st_size
             if size_bytes != file.bytes:

@@ -26,7 +26,7 @@ def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> No
         raise BadRequest(f"HTTP/{version} is not supported; use HTTP/1.1")
     hosts = [value for name, value in headers if name == b"host"]
     if not hosts and version == "1.1":
-        raise BadRequest("the Host header is missing; HTTP/1.1 requires it")
+        raise BadRequest("the request has no Host header; it must have exactly one")
     if len(hosts) > 1:
         raise BadRequest(f"the request has {len(hosts)} Host headers; it must have exactly one")
     if hosts and _HOST.fullmatch(hosts[0]) is None:
