@@ -142,6 +142,21 @@ def test_cached_gets_yield_to_other_clients(monkeypatch: pytest.MonkeyPatch) -> 
     with_ports(scenario, has_tokens=False)
 
 
+def test_short_pipelines_of_cached_gets_do_not_wait_for_a_time_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches: on a busy node, they left the fast path, which cost a third of the throughput."""
+    expire_after(monkeypatch, 1)
+
+    async def scenario(ports: Ports) -> None:
+        fill_cache(ports)
+        redis = await ports.redis()
+        await redis.ask(("PING",))
+        redis.client.received = b""
+        redis.protocol.data_received(encoded(*GETS[0]) * 16)
+        assert replies_of(redis.client.received) == [b"1"] * 16
+
+    with_ports(scenario, has_tokens=False)
+
+
 def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
     """Planted bug: only the first GET is queued while the read is in flight."""
 

@@ -54,7 +54,7 @@ from vaultdb.runtime.clock import monotonic_ns
 
 PIPELINE_JOB = "Redis pipeline"
 _STEP_COMMANDS = 32
-"""How many commands are added to a batch between two checks of the time."""
+"""How many commands are added to a batch between two checks of the time. This many GETs count as a small request."""
 _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
 )  # fmt: skip
@@ -376,8 +376,12 @@ class CommandDispatcher:
         """
         login, count = self.session.login, len(keys)
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
-        if node is None or (count > 1 and (count > KEYS_MAX or not loop_slices.has_time())):
+        if node is None or count > KEYS_MAX:
             return False
+        if count > _STEP_COMMANDS and not loop_slices.has_time():
+            self.waiting += ([b"GET", key] for key in keys)
+            self.dispatch()
+            return True
         values = node.read_cached(keys, level)
         if values is None:
             self.waiting += ([b"GET", key] for key in keys)
