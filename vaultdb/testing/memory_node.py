@@ -182,7 +182,7 @@ class MemoryNode:
         """Run `action` in the node's thread. Raise Unavailable if the node is closed, or in a forked process."""
         if os.getpid() != self._pid:
             raise Unavailable(
-                "this test cluster exists only in the memory of another process; create a new one after the fork"
+                "this test node runs in another process, and cannot be used after a fork; create a new one"
             )
         if self._loop.is_closed():
             raise Unavailable(f"the in-memory node {self.address} is closed")
