@@ -94,7 +94,8 @@ def is_still_starting(error: Unavailable) -> bool:
     """Return whether `error`, from the launcher's `start` or `restart` command, only means that the command timed out
     while the nodes were running but not serving yet.
     """
-    return "is running in the background" in str(error) or "still does not serve" in str(error)
+    texts = ("is running in the background", "is still not serving", "still does not serve")  # the last is 0.3.0's
+    return any(text in str(error) for text in texts)
 
 
 def wait_until(

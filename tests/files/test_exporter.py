@@ -115,7 +115,7 @@ def test_a_new_volume_counts_as_empty(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path)
     exporter.check_target(tmp_path, is_directory=True, is_forced=False)
     with (
-        pytest.raises(UnreadableFile, match="conflicts with the existing"),
+        pytest.raises(UnreadableFile, match="a key would overwrite the"),
         exporter.atomic_directory(tmp_path) as place,
     ):
         directory.write(place, "lost+found/a", b"1")

@@ -173,7 +173,7 @@ def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: Script
     assert script.poll(7) == [
         "Only 3 of 5 voters are up (for 5s); if one more is lost, writes are refused",
         f"node1 is down (for 5s): refused{ELSEWHERE}",
-        f"node2 does not answer (for 5s): no answer within 900 ms{ELSEWHERE}",
+        f"node2 is not responding (for 5s): no answer within 900 ms{ELSEWHERE}",
     ]
     assert script.summary()["headline"] == "Serving – losing one more node stops writes"
     assert [one["code"] for one in script.report()["findings"]] == ["quorum_at_risk", "node_down", "node_silent"]

@@ -814,7 +814,7 @@ class TestJoint:
         assert cluster[0].leave_joint() == (1, 3)
         cluster.settle()
         assert cluster[0].membership == Membership((0, 1))
-        with pytest.raises(ChangeRefused, match="no change of voters"):
+        with pytest.raises(ChangeRefused, match="none is in progress"):
             cluster[0].leave_joint()
 
     def test_all_members_can_be_replaced(self) -> None:

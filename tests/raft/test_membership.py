@@ -122,9 +122,9 @@ def test_joint_changes_that_are_refused() -> None:
     ):
         with pytest.raises(ChangeRefused, match=reason):
             enter_joint(current, changes(text))
-    with pytest.raises(ChangeRefused, match="no change of voters"):
+    with pytest.raises(ChangeRefused, match="none is in progress"):
         leave_joint(THREE)
-    with pytest.raises(ChangeRefused, match="no change of voters"):
+    with pytest.raises(ChangeRefused, match="none is in progress"):
         leave_joint(leave_joint(joint))
 
 
@@ -137,7 +137,7 @@ def test_joint_changes_that_are_refused() -> None:
         (Membership((0,), (1,), (1,)), "node 1 cannot be both a voter and a learner"),
         (Membership((0,), learners_next=(1,)), "cannot demote node 1"),
         (Membership((0, 1), (0, 1), (), (1,)), "cannot demote node 1"),
-        (Membership((0,), auto_leave=True), "no change of voters"),
+        (Membership((0,), auto_leave=True), "is not in progress"),
     ],
     ids=str,
 )

@@ -512,7 +512,7 @@ def test_commands_say_what_their_token_lacks(node: TokenNode, monkeypatch: pytes
     """Planted bug: a cluster that refuses to show its status is reported as not serving."""
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["desk"])
     status = node.cluster.launch("status", is_checked=False)
-    assert 'This command has no valid token: this token lacks the right "metrics"' in status.stdout
+    assert 'This command has no valid token: this token lacks the "metrics" right' in status.stdout
     assert "is not serving" not in status.stdout
     monkeypatch.delenv("VAULTDB_TOKEN")
     monkeypatch.setenv("VAULTDB_TOKEN_FILE", "missing")

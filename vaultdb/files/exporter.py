@@ -91,7 +91,7 @@ def _move_up(partial: Path, target: Path) -> None:
         raise UnreadableFile("another process wrote to this directory during the export; export to another directory")
     if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
         raise UnreadableFile(
-            f"an exported key conflicts with the existing {disks.LOST_AND_FOUND} directory; export to a new directory"
+            f"a key would overwrite the {disks.LOST_AND_FOUND} directory of this disk; export to a subdirectory"
         )
     disks.move_up(partial)
 

@@ -75,7 +75,7 @@ def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> Impo
     """Detect the format of a file or directory, and return it as a source. Raises UnreadableFile or OSError."""
     if path.is_dir():
         if kind not in (None, "directory") or options != ImportOptions(prefix=options.prefix):
-            raise UnreadableFile("it is a directory, and options such as --key and --delimiter apply only to files")
+            raise UnreadableFile("options such as --key and --delimiter cannot be used to import a directory")
         size = sum(found.stat().st_size for found in directory.files(path) if found.is_file())
         return ImportSource(path, "directory", options, size)
     if kind == "directory":

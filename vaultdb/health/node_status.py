@@ -133,7 +133,7 @@ class NodeStatus:
         if self.document.ready is not None:
             return None if self.document.ready else self.document.not_ready_reason or "no reason was reported"
         if missing := [part for part in self.degraded if part != "disk"]:
-            return f"the {missing[0]} process of this node does not answer"
+            return f"the {missing[0]} process of this node is not responding"
         return None if self.leader_id is not None or self.document.leader else "no leader is known"
 
     @property

@@ -500,7 +500,7 @@ def _check_size(operations: int, size_bytes: int) -> None:
     if operations > limits.COMMAND_OPERATIONS_MAX:
         raise TooLarge(f"the command has {operations} operations; the limit is {limits.COMMAND_OPERATIONS_MAX}")
     if size_bytes > limits.COMMAND_BYTES_MAX:
-        raise TooLarge(f"the command has {size_bytes} bytes; the limit is {limits.COMMAND_BYTES_MAX}")
+        raise TooLarge(f"the command is {size_bytes} bytes long; the limit is {limits.COMMAND_BYTES_MAX}")
 
 
 def _check_ttl_or_lease(ttl_ms: int, lease: int) -> None:

@@ -199,7 +199,7 @@ def end_of(path: Path) -> LogEnd:
             if segment.ending(end).state is not SegmentState.DAMAGED:
                 return found
         raise CorruptData(f"the log segment {file} is damaged: data that was already synced to disk cannot be read")
-    raise NotFound(f"{path} contains no log: its first segment was never completely written")
+    raise NotFound(f"the log in {path} is empty, because the node stopped while creating it")
 
 
 def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:

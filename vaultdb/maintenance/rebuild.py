@@ -163,7 +163,7 @@ class Rebuild:
                 self._prepare_removal(document, row, force=force)
             return plan
         if row is None:
-            raise Unavailable(f"{self._name} is not a member of the cluster; add it with `node --join`")
+            raise Unavailable(f"{self._name} is not a member of the cluster; add it with `vaultdb node --join`")
         self._prepare_removal(document, row, force=force)
         plan = RebuildPlan(_address(row), self._unused_aside_name(), row["role"] in _VOTING_ROLES, row["incarnation"])
         self._plan_file.write(plan)

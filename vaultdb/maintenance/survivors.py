@@ -76,7 +76,7 @@ def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> It
                 yield probed
     names = [address.name for address in addresses.values()]
     if unknown := [name for name in ignored if name not in names]:
-        raise Unavailable(f"there is no node {unknown[0]!r} to ignore; the cluster has {', '.join(names)}")
+        raise Unavailable(f"there is no node {unknown[0]!r} to ignore; the nodes are {', '.join(names)}")
 
 
 def _is_unrelated(probed: ProbedNode, mine: LogEnd) -> bool:

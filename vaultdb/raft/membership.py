@@ -117,7 +117,7 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
 def leave_joint(current: Membership) -> Membership:
     """Return the simple membership that follows the joint membership `current`."""
     if not current.is_joint:
-        raise ChangeRefused("there is nothing to complete, because no change of voters is in progress")
+        raise ChangeRefused("cannot complete a membership change, because none is in progress")
     learners = _ordered({*current.learners, *current.learners_next})
     return checked(
         current._replace(outgoing=(), learners=learners, learners_next=(), auto_leave=False),
@@ -141,7 +141,7 @@ def checked(membership: Membership) -> Membership:
             f"cannot demote node {min(invalid)}: it is not a voter, or the same change keeps it as a voter"
         )
     if auto_leave and not outgoing:
-        raise ChangeRefused("invalid membership: auto_leave is set, but no change of voters is in progress")
+        raise ChangeRefused("the membership record is invalid: it refers to a change that is not in progress")
     return membership
 
 

@@ -198,9 +198,8 @@ def _parse_file(entry: object) -> ManifestFile:
                 and _SHA256.fullmatch(sha256)
             ):
                 return ManifestFile(name, size_bytes, sha256)
-    raise CorruptData(
-        f"the manifest has an invalid file entry {str(entry)[:200]}; each needs a valid name, size and checksum"
-    )
+    named = f" for {str(entry['name'])[:100]!r}" if isinstance(entry, dict) and "name" in entry else ""
+    raise CorruptData(f"the manifest has an invalid file entry{named}: the name, size or checksum is malformed")
 
 
 def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:

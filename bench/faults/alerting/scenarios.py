@@ -160,11 +160,11 @@ def no_token(cluster: MonitoredCluster) -> Iterator[Expectation]:
 def frozen_node(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     pids = cluster.pause(node)
-    yield Expectation(node, f"node{node} does not answer")
+    yield Expectation(node, f"node{node} is not responding")
     cluster.resume(pids)
 
 
-@scenario("A node is killed every 20 s", allowed=("node. is down", "node. does not answer, although"))
+@scenario("A node is killed every 20 s", allowed=("node. is down", "node. is not responding, although"))
 def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     for _ in range(_KILLS):

@@ -1,4 +1,4 @@
-"""A token with the right "tokens" cannot act on stronger tokens or roles, nor escape its own limits or expiry."""
+"""A token with the "tokens" right cannot act on stronger tokens or roles, nor escape its own limits or expiry."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_without_the_right_a_token_sees_only_itself() -> None:
         assert (await desk.own_token())["name"] == "desk"
         new = TokenSpec(name="new", read=["a/"])
         for request in (*changes_to(desk, "desk"), desk.list_tokens(), desk.list_roles(), desk.create_token(new)):
-            with pytest.raises(Forbidden, match='lacks the right "tokens"'):
+            with pytest.raises(Forbidden, match='lacks the "tokens" right'):
                 await request
 
     run_scenario(scenario)

@@ -116,8 +116,10 @@ async def test_marking_the_node_not_ready_takes_effect_immediately(reads: Reads)
 def test_reasons_for_not_being_ready() -> None:
     consensus = dict(WELL.consensus or {})
     assert report.unready_reason(WELL) is None
-    assert report.unready_reason(ProcessStatuses(None, {})) == "the consensus process of this node does not answer"
-    assert report.unready_reason(ProcessStatuses(consensus, None)) == "the storage process of this node does not answer"
+    assert report.unready_reason(ProcessStatuses(None, {})) == "the consensus process of this node is not responding"
+    assert (
+        report.unready_reason(ProcessStatuses(consensus, None)) == "the storage process of this node is not responding"
+    )
     assert report.unready_reason(ProcessStatuses(consensus | {"leader": -1}, {})) == "no leader is known"
     peers = [{"id": 1, "connected": False}, {"id": 2, "connected": True}]
     assert report.unready_reason(ProcessStatuses(consensus | {"leader": 2, "peers": peers}, {})) is None

@@ -760,8 +760,8 @@ class TestExactlyOnce:
             ({"Vaultdb-Session": "abc; seq=1; lowest=1"}, "hexadecimal"),
             ({"Vaultdb-Session": f"{'ab' * 65}; seq=1; lowest=1"}, "2 to 128"),
             ({"Vaultdb-Session": "ab; seq=0; lowest=0"}, "session's sequence number is 0"),
-            ({"Vaultdb-Session": "ab; seq=1; lowest=0"}, '"lowest" is 0'),
-            ({"Vaultdb-Session": "ab; seq=1; lowest=2"}, '"lowest" is 2'),
+            ({"Vaultdb-Session": "ab; seq=1; lowest=0"}, '("lowest") is 0'),
+            ({"Vaultdb-Session": "ab; seq=1; lowest=2"}, '("lowest") is 2'),
             ({"Vaultdb-Session": "ab; seq=9999999999999999999; lowest=1"}, "seq"),
         ],
     )

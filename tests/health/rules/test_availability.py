@@ -47,7 +47,7 @@ def test_a_leader_unreachable_only_from_the_observer_still_counts() -> None:
     """Planted bug: reporting "no leader" because the observer cannot reach the leader that the nodes follow."""
     findings = findings_by_code(observed(0, TIMEOUT))
     assert [*findings] == ["node_unreached"]
-    assert findings["node_unreached"].what == "node0 does not answer, although the other nodes reach it"
+    assert findings["node_unreached"].what == "node0 is not responding, although the other nodes can reach it"
 
 
 def test_of_two_leaders_the_one_of_the_higher_term_counts() -> None:

@@ -44,7 +44,7 @@ def test_the_example_of_the_documentation() -> None:
 def test_a_frozen_node_does_not_answer() -> None:
     """Planted bug: reporting the node as down, or blaming its key."""
     finding = findings_by_code(*without(2), observed(2, TIMEOUT))["node_silent"]
-    assert finding.message(NOW_MS).startswith("node2 does not answer (for 3m25s): no answer within 1 s")
+    assert finding.message(NOW_MS).startswith("node2 is not responding (for 3m25s): no answer within 1 s")
 
 
 def test_a_machine_that_is_shutting_down_is_not_reported_as_recovered() -> None:
@@ -63,7 +63,7 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
 
     If the rebuild is refused, the finding gives the reason and the command to run.
     """
-    away = {"ready": False, "not_ready_reason": "the consensus process of this node does not answer"}
+    away = {"ready": False, "not_ready_reason": "the consensus process of this node is not responding"}
     rebuilding = answer(2, **away, processes=[process("api", 7), process("rebuild", 8)])
     findings = findings_by_code(observed(2, rebuilding))
     assert [*findings] == ["rebuild"]

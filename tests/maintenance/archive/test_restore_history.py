@@ -84,7 +84,7 @@ def test_the_check_finds_a_rule_that_the_replay_did_not_start(
 ) -> None:
     check.compare_history_here(cluster.timeline, cluster.backup(), SMALL, tmp_path)
     monkeypatch.setattr(storage_replay, "complete_rules", lambda *_: None)
-    with pytest.raises(CorruptData, match="keeps changes since revision 2"):
+    with pytest.raises(CorruptData, match="should keep all changes since revision 2"):
         check.compare_history_here(cluster.timeline, cluster.backup(), SMALL, tmp_path)
 
 

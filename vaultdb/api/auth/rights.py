@@ -81,7 +81,7 @@ class Rights(NamedTuple):
     def check(self, name: str, *alternatives: str) -> None:
         """Check that the token has this right, which is one of CLUSTER_RIGHTS, or one of the alternatives."""
         if self.may.isdisjoint((name, *alternatives)):
-            raise Forbidden(f'this token lacks the right "{name}"')
+            raise Forbidden(f'this token lacks the "{name}" right')
 
     def check_read(self, key: bytes) -> None:
         if not self.may_read(key):
@@ -114,7 +114,7 @@ class Rights(NamedTuple):
         try:
             possible = effects.possible(command)
         except KeyError:
-            raise Forbidden("permission denied: this node does not recognize the command") from None
+            raise Forbidden("cannot check the rights for a command that this node does not support") from None
         for action, names in possible:
             if action.target == effects.RANGE:
                 self.check_range(*names, writes=action.changes)

@@ -90,7 +90,7 @@ async def read_log(node: ArchiveSource, after: int | None) -> Fields:
     found = await node.ask_consensus(READ_LOG, (first, state.applied_index))
     cluster_id = await _cluster_id(node)
     if found["entries"] is None:
-        raise Compacted(f"cannot archive log entry {first + 1}, because this node no longer has it")
+        raise Compacted(f"cannot archive log entry {first + 1}, because the node has already discarded it")
     return {
         "entries": found["entries"],
         "cluster_id": cluster_id,

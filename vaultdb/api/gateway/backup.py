@@ -232,7 +232,7 @@ class BackupManager:
             manifest = checkpoint.load(directory)
         except (OSError, CorruptData) as error:
             raise Unavailable(
-                f"the backup failed, because this node cannot read its temporary copy: {error}"
+                f"the backup failed, because this node cannot read its snapshot of the database: {error}"
             ) from error
         created = datetime.fromtimestamp(wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         described = dataclasses.replace(manifest, cluster_id=cluster_id, created=created, version=__version__)

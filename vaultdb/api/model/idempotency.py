@@ -104,7 +104,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
     _checked_sequence(sequence)
     if not 1 <= lowest <= sequence:
         raise BadRequest(
-            f'the session parameter "lowest" is {lowest};'
+            f'the sequence number of the oldest pending write ("lowest") is {lowest};'
             f" it must be between 1 and this write's sequence number ({sequence})"
         )
     return IdempotencyKey(session=parse_session(session), sequence=sequence, lowest=lowest)

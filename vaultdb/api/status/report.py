@@ -66,7 +66,7 @@ def unready_reason(statuses: ProcessStatuses) -> str | None:
     """Return why linearizable reads must fail, if the status of the processes shows a reason, and otherwise None."""
     for name, fields in statuses._asdict().items():
         if fields is None:
-            return f"the {name} process of this node does not answer"
+            return f"the {name} process of this node is not responding"
     consensus = statuses.consensus or {}
     if consensus.get("notice"):
         return str(consensus["notice"])

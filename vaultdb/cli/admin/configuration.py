@@ -97,7 +97,7 @@ def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None,
 
     loaded, _ = options.load()
     if host is not None and len(names) != 1:
-        raise click.UsageError("--host requires exactly one NODE.")
+        raise click.UsageError("--host applies to a single node; specify exactly one NODE.")
     if new_authority:
         if names:
             raise click.UsageError("--new-authority cannot be combined with NODE.")

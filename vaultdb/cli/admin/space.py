@@ -43,7 +43,7 @@ _POLL_MS = 200
 def du(client: Client[bytes], prefix: str, separator: str, limit: int, stale: bool, as_json: bool) -> None:
     """Show space usage under PREFIX, grouped by the next key segment.
 
-    Without PREFIX, also show one node's disk usage, if the token has the right "metrics".
+    Without PREFIX, also show one node's disk usage, if the token has the "metrics" right.
     """
     try:
         usage = client.usage(prefix, separator=separator, limit=limit, read="stale" if stale else None)

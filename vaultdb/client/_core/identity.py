@@ -41,7 +41,7 @@ class ClusterIdentity:
                     raise
                 executor.nodes.failed(node, executor.now_ns())
                 if (pause_s := budget.backoff_s()) is None:
-                    raise Unavailable(f"timed out while verifying the cluster ID ({error})") from error
+                    raise Unavailable(f"timed out while verifying the cluster id ({error})") from error
                 yield SleepStep(pause_s)
             else:
                 if isinstance(reply.result, MemberList) and (found := reply.result.cluster):

@@ -67,10 +67,11 @@ def restart(
         if observed.notice:
             raise Unavailable(f"{node.name} is running, but the other nodes are ignoring it: {observed.notice}")
         if observed.failure:
-            raise Unavailable(f"{node.name} failed: {observed.failure}; see `logs {node.name}`")
+            raise Unavailable(f"{node.name} failed: {observed.failure}; see `vaultdb logs {node.name}`")
         if clock.ms_until(deadline_ns) <= 0:
             raise Unavailable(
-                f"{node.name} still does not serve requests after {START_DEADLINE_MS // 1000} s"
-                f" ({observed.not_ready_reason or observed.activity}). It was left running; see `logs {node.name}`"
+                f"{node.name} is still not serving requests after {START_DEADLINE_MS // 1000} s"
+                f" ({observed.not_ready_reason or observed.activity})."
+                f" It was left running; see `vaultdb logs {node.name}`"
             )
         clock.sleep_ms(_POLL_MS)

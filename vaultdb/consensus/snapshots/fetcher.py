@@ -99,7 +99,7 @@ class SnapshotFetcher:
             self._states.discard(snapshot)  # now, so that no later transfer or process reuses the files
             result = FetchResult(snapshot, f"the snapshot cannot be written: {error.strerror}", is_unusable=True)
         except Exception as error:  # noqa: BLE001 - the loop must hear of whatever ends this thread
-            result = FetchResult(snapshot, repr(error))
+            result = FetchResult(snapshot, f"unexpected {type(error).__name__}: {error}")
         self._results.put(result)
 
     def _fetch(self) -> None:
@@ -127,7 +127,7 @@ class SnapshotFetcher:
         if free - missing_bytes < self._reserve_bytes:
             raise OSError(
                 errno.ENOSPC,
-                f"it needs another {missing_bytes >> 20} MiB of disk space plus a reserve of"
+                f"it needs {missing_bytes >> 20} MiB of disk space plus a reserve of"
                 f" {self._reserve_bytes >> 20} MiB, but only {free >> 20} MiB are free",
             )
 

@@ -74,9 +74,9 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
     if node.is_down and not is_reachable:
         code, what = DOWN, f"{name} is down"
     elif is_reachable:
-        code, what = UNREACHED, f"{name} does not answer, although the other nodes reach it"
+        code, what = UNREACHED, f"{name} is not responding, although the other nodes can reach it"
     else:
-        code, what = SILENT, f"{name} does not answer"
+        code, what = SILENT, f"{name} is not responding"
     yield Finding(
         code=code,
         topic=_ABSENCE,

@@ -107,7 +107,7 @@ class ClusterSource:
             with contextlib.suppress(VaultError):
                 names = self.refresh_members()
         if names and self._wanted_id is None:
-            raise ConfigInvalid("--node", [f"there is no node {self._wanted!r}; the cluster has {', '.join(names)}"])
+            raise ConfigInvalid("--node", [f"there is no node {self._wanted!r}; the nodes are {', '.join(names)}"])
 
     def refresh_members(self) -> list[str]:
         """Update the members' addresses, go back to the wanted member, and return the members' names."""

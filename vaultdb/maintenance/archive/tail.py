@@ -41,7 +41,7 @@ class _StoppedLog(NamedTuple):
         entries = []
         if after is not None and after < self.head.index:
             if after < self.log.base_index:
-                raise Compacted(f"cannot archive the log entry {after + 1}, because the node has already discarded it")
+                raise Compacted(f"cannot archive log entry {after + 1}, because the node has already discarded it")
             entries = self.log.payloads(after + 1)[: min(self.head.index - after, limits.LOG_READ_ENTRIES_MAX)]
         return LogPage(entries, self.head, self.timeline, self.cluster_id)
 

@@ -124,7 +124,7 @@ class EventHistory:
                 if event[EVENT_REVISION] < first:
                     continue
                 if event[EVENT_REVISION] != first + len(found):
-                    raise CorruptData(f"revision {first + len(found)} is missing from the stored history")
+                    raise CorruptData(f"the stored history is damaged: revision {first + len(found)} is missing")
                 size_bytes += _size_bytes(event)
                 if size_bytes > bytes_max and found:
                     return found
@@ -136,7 +136,7 @@ class EventHistory:
                     event[EVENT_CHANGES] = _drop_erased(event[EVENT_CHANGES])
                 found.append(event)
         if not found:
-            raise CorruptData(f"revision {first} is missing from the stored history")
+            raise CorruptData(f"the stored history is damaged: revision {first} is missing")
         return found
 
     def erase(self, rows: Iterable[RawRow], purge: PurgeRequest) -> None:

@@ -52,8 +52,8 @@ def check_contains(engine: Engine, base_revision: int, expected: Iterable[Any]) 
         restored = _since(engine.retention.complete, prefix)
         if restored is None or restored > max(since, base_revision):
             raise CorruptData(
-                f"the restored history is incomplete: a retention rule keeps changes since revision {since}, but the"
-                " oldest of them are missing"
+                f"the restored history is incomplete: a retention rule should keep all changes since revision {since},"
+                " but the oldest ones are missing"
             )
     for row, checksum in items:
         (packed,) = engine.rows((row,))

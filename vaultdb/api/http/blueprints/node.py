@@ -105,7 +105,7 @@ class UsageQuery(LevelQuery):
 async def usage(query: UsageQuery) -> Annotated[Fields, admin_replies.Usage]:
     """Report key counts and sizes, grouped by path segment."""
     if not query.separator:
-        raise BadRequest("the separator must not be empty; specify the delimiter used in your keys, such as '/' or ':'")
+        raise BadRequest("the separator must not be empty; use the one in your keys, such as '/' or ':'")
     if query.start and not query.start.startswith(query.prefix):
         raise BadRequest(f"the start key {shown(query.start)} does not begin with the prefix {shown(query.prefix)}")
     spec = UsageSpec(query.prefix, query.start, query.separator, query.order == "name", query.limit, query.level)

@@ -68,7 +68,7 @@ def wait_for(awaitable: Awaitable[T]) -> T:
         future = steps.send(None)
         if parent is None or not is_active():
             steps.close()
-            raise RuntimeError("cannot wait for a coroutine outside the server's event loop")
+            raise RuntimeError("async code can be awaited only while a VaultDB node is handling a request")
         while True:
             try:
                 parent.switch(future)
