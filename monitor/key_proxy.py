@@ -158,7 +158,7 @@ async def _forward(
                 ) from error
         finally:
             client.close()
-    raise Unavailable(f"cannot reach any node; check that the cluster is running ({last_error})")
+    raise Unavailable(f"cannot reach any node ({last_error}); check that the cluster is running")
 
 
 def _client(collector: Collector, node: TrackedNode, timeout_ms: int) -> StatusClient:

@@ -100,8 +100,8 @@ def in_use(newer: object) -> Versions:
     if unknown:
         known = ", ".join(f"{name} {version}" for name, version in NEWEST._asdict().items())
         raise WrongRelease(
-            f"the cluster uses formats that this release does not support (versions required: {', '.join(unknown)};"
-            f" supported: {known}); install the release that the other nodes run"
+            "this VaultDB release does not support the cluster's data formats; install the release that the other"
+            f" nodes run (format versions required: {', '.join(unknown)}; supported: {known})"
         )
     return FIRST._replace(**newer)
 

@@ -87,7 +87,7 @@ def test_a_nodes_error_message_is_passed_through(node: FakeNode, silent_port: in
     answered, _, body = KeyBrowser(silent_port).request("GET", "/api/keys?prefix=")
     assert (answered, json.loads(body)["detail"]) == (
         503,
-        "cannot reach any node; check that the cluster is running (node0: connection refused)",
+        "cannot reach any node (node0: connection refused); check that the cluster is running",
     )
 
 

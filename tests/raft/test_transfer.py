@@ -138,7 +138,7 @@ def test_the_best_voter_is_chosen_if_none_is_named() -> None:
 
 @pytest.mark.parametrize(
     ("target", "reason"),
-    [(0, "node 0: choose a voter"), (9, "node 9: choose a voter"), (3, "node 3: choose a voter")],
+    [(0, "node 0: it is already the leader"), (9, "node 9: it is not a voter"), (3, "node 3: it is not a voter")],
 )
 def test_only_another_voter_is_a_target(target: int, reason: str) -> None:
     """n3 is a learner."""

@@ -111,7 +111,7 @@ def test_a_damaged_manifest_is_refused(state: Path, content: bytes) -> None:
 )
 def test_no_file_outside_the_directory_can_be_named(name: str) -> None:
     """Manifests come from peers. Planted bug: the name is joined to the directory without validation."""
-    with pytest.raises(CorruptData, match="invalid file entry"):
+    with pytest.raises(CorruptData, match="has an invalid name, size or checksum"):
         checkpoint.parse(document(files=[{"name": name, "bytes": 1, "sha256": "0" * 64}]))
 
 

@@ -58,7 +58,7 @@ def test_crash_loop_gives_up_past_its_count() -> None:
     assert all(isinstance(decision, Restart) for decision in decisions[:5])
     assert isinstance(decisions[5], GiveUp)
     assert decisions[5].exit_code == ExitCode.ORPHANED
-    assert "storage exited 6 times within 10000 ms" in decisions[5].reason
+    assert "the storage process crashed 6 times within 10 seconds" in decisions[5].reason
 
 
 def test_a_failing_disk_is_waited_for() -> None:

@@ -116,7 +116,7 @@ def test_a_crash_loop_ends_the_node_loudly(start_node: NodeFactory) -> None:
     assert node.wait_for_exit() == ExitCode.ORPHANED
     last = json.loads(node.log.splitlines()[-1])
     assert last["event"] == "node failed"
-    assert "storage exited 4 times" in last["error"]
+    assert "the storage process crashed 4 times" in last["error"]
     assert len(node.starts("storage")) == 4
     assert not node.live_processes()
 

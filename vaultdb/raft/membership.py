@@ -138,7 +138,7 @@ def checked(membership: Membership) -> Membership:
         raise ChangeRefused(f"node {min(both)} cannot be both a voter and a learner")
     if invalid := {*learners_next} - ({*outgoing} - {*voters}):
         raise ChangeRefused(
-            f"cannot demote node {min(invalid)}: it is not a voter, or the same change keeps it as a voter"
+            f"cannot demote node {min(invalid)}: it must be a voter before the change, but not after it"
         )
     if auto_leave and not outgoing:
         raise ChangeRefused("the membership record is invalid: it refers to a change that is not in progress")

@@ -233,7 +233,8 @@ class RaftNode:
             raise ChangeRefused(f"leadership is already being handed over to node {protocol.transfer.target}")
         if target == self.id or target not in self._log.membership.voters:
             raise ChangeRefused(
-                f"cannot transfer leadership to node {target}: choose a voter other than the leader"
+                f"cannot transfer leadership to node {target}:"
+                f" it is {'already the leader' if target == self.id else 'not a voter'}"
                 if target != NOBODY
                 else "cannot transfer leadership: no other voter is responding"
             )

@@ -141,9 +141,9 @@ def parse(document: object) -> Manifest:
     missing = _TYPES.keys() - fields.keys() - set(_OPTIONAL)
     unknown = fields.keys() - _TYPES.keys()
     if missing:
-        raise CorruptData(f"the manifest is missing required fields ({', '.join(sorted(missing))})")
+        raise CorruptData(f"the manifest is missing required fields: {', '.join(map(repr, sorted(missing)))}")
     if unknown:
-        raise CorruptData(f"the manifest has unknown fields ({', '.join(sorted(map(str, unknown)))})")
+        raise CorruptData(f"the manifest has unknown fields: {', '.join(sorted(map(repr, unknown)))}")
     for field, value in fields.items():
         if type(value) is not _TYPES[field] or (isinstance(value, int) and not 0 <= value < 1 << 63):
             raise CorruptData(f'the field "{field}" in the manifest has the wrong type or is out of range')
@@ -198,8 +198,8 @@ def _parse_file(entry: object) -> ManifestFile:
                 and _SHA256.fullmatch(sha256)
             ):
                 return ManifestFile(name, size_bytes, sha256)
-    named = f" for {str(entry['name'])[:100]!r}" if isinstance(entry, dict) and "name" in entry else ""
-    raise CorruptData(f"the manifest has an invalid file entry{named}: the name, size or checksum is malformed")
+    named = f" for {str(entry['name'])[:100]!r}" if isinstance(entry, dict) and "name" in entry else " for a file"
+    raise CorruptData(f"the manifest's entry{named} has an invalid name, size or checksum")
 
 
 def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:

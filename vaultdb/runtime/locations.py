@@ -26,6 +26,7 @@ def expand(location: str) -> str:
     expanded = os.path.expanduser(_VARIABLE.sub(value_of, location))
     if location.startswith(("~", "$")) and not os.path.isabs(expanded) and "://" not in expanded:
         raise ConfigInvalid(
-            "invalid archive location", [f"{location} must expand to an absolute path or a URL, not to {expanded}"]
+            "invalid archive location",
+            [f"{location!r} expands to {expanded!r}, which is not an absolute path or a URL"],
         )
     return expanded

@@ -56,7 +56,9 @@ class DataLock:
             except BlockingIOError as error:
                 if clock.ms_until(deadline_ns) <= 0:
                     os.close(fd)
-                    raise AlreadyOwned(f"{path.parent} is in use by {holder_of(path)}") from error
+                    raise AlreadyOwned(
+                        f"{path.parent} is in use by {holder_of(path)}; stop that process, or wait for it to finish"
+                    ) from error
                 clock.sleep_ms(_RETRY_MS)
         lock = cls(path, fd)
         lock.write_owner()

@@ -74,12 +74,12 @@ class RestartPolicy:
         """
         settings = self._settings
         if exit_code in PERMANENT_FAILURES:
-            return GiveUp(exit_code, f"{self._name} {describe(exit_code)}, which a restart cannot fix")
+            return GiveUp(exit_code, f"the {self._name} process {describe(exit_code)}, which a restart cannot fix")
         if exit_code not in TRANSIENT_FAILURES and self._is_crash_loop(now_ns):
             return GiveUp(
                 exit_code if exit_code > 0 else ExitCode.BROKEN_INVARIANT,
-                f"{self._name} exited {len(self._ends_ns)} times within {settings.crash_loop_window_ms} ms; the last"
-                f" time, it {describe(exit_code)}",
+                f"the {self._name} process crashed {len(self._ends_ns)} times within"
+                f" {settings.crash_loop_window_ms / 1000:g} seconds, most recently with {exit_name(exit_code)}",
             )
         if now_ns - started_ns >= settings.backoff_max_ms * NS_PER_MS:
             self._streak = 0

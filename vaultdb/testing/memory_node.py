@@ -161,12 +161,10 @@ class MemoryNode:
 
     def _connect(self) -> socket.socket:
         if os.getpid() != self._pid:  # the node's thread does not exist in a forked process
-            raise ConnectionRefusedError(
-                "an in-memory node cannot be used in another process; create a new one after the fork"
-            )
+            raise ConnectionRefusedError("it was created in another process; create a new node after forking")
         with self._connect_lock:
             if self.address not in in_memory.nodes:
-                raise ConnectionRefusedError("this in-memory node is closed")
+                raise ConnectionRefusedError("the node is closed")
             if self._connections.is_stopping:
                 raise ConnectionRefusedError(_REFUSAL)
             server_end, client_end = socket.socketpair()
@@ -181,9 +179,7 @@ class MemoryNode:
     def _call_in_loop(self, action: Callable[[], T]) -> T:
         """Run `action` in the node's thread. Raise Unavailable if the node is closed, or in a forked process."""
         if os.getpid() != self._pid:
-            raise Unavailable(
-                "this test node runs in another process, and cannot be used after a fork; create a new one"
-            )
+            raise Unavailable("this in-memory node was created in another process; create a new one after forking")
         if self._loop.is_closed():
             raise Unavailable(f"the in-memory node {self.address} is closed")
 

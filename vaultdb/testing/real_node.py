@@ -99,9 +99,7 @@ class RealNode:
                 except Unavailable as error:
                     if self._process.poll() is not None or ms_until(deadline_ns) < 0:
                         log = self._log.read_text(errors="replace")
-                        raise Unavailable(
-                            f"the test node did not become ready: {error}. Its log follows:\n{log}"
-                        ) from error
+                        raise Unavailable(f"the test node failed to start ({error}).\nIts log:\n{log}") from error
 
 
 def _free_ports(count: int) -> list[int]:

@@ -52,4 +52,4 @@ def unpack(data: bytes | memoryview) -> Any:
     try:
         return msgpack.unpackb(data, raw=False, strict_map_key=True)
     except (ValueError, msgpack.exceptions.UnpackException) as error:
-        raise BadRequest(f"the data is not valid msgpack ({error})") from error
+        raise BadRequest(f"the data is not valid MessagePack ({error})") from error

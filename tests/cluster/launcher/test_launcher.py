@@ -525,7 +525,7 @@ def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) ->
     os.kill(cluster.starts("node0", "storage")[0], signal.SIGKILL)
     code, output = cluster.finish(launcher)
     assert code == 1
-    assert "node0 ended with exit code 79 (ORPHANED): storage exited 3 times" in output
+    assert "node0 ended with exit code 79 (ORPHANED): the storage process crashed 3 times" in output
     assert not cluster.live_processes()
 
 

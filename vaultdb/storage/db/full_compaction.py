@@ -126,7 +126,7 @@ class FullCompaction:
         if not self._disk_space.has_free_space():
             raise InsufficientStorage("cannot compact the database because the disk is full; free some space first")
         if self._engine.has_failed_in_background:
-            raise Unavailable("RocksDB could not write its files; check the disk and the node's log")
+            raise Unavailable("cannot compact the database because a write failed; check the disk and the node's log")
 
     def _room_bytes(self) -> int:
         return self._disk_space.free_bytes() - self._disk_space.reserve_bytes
@@ -172,4 +172,4 @@ class FullCompaction:
         except IoFailed as error:
             raise Unavailable(str(error)) from error
         if self._engine.has_failed_in_background:  # RocksDB reports a failed compaction in no other way
-            raise Unavailable("RocksDB could not write its files; check the disk and the node's log")
+            raise Unavailable("cannot compact the database because a write failed; check the disk and the node's log")
