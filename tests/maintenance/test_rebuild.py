@@ -141,7 +141,8 @@ def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
 def test_a_node_that_never_becomes_ready_is_reported(config, cluster, monkeypatch):
     error = NoAnswer("connection refused", refused=True)
     monkeypatch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, None, {}, error=error))
-    assert run(config, cluster)[-1] == "node2 has caught up, but is not ready: connection refused; see its log."
+    notice = run(config, cluster)[-1]
+    assert notice == "node2 has caught up, but is not ready: connection refused; see `vaultdb logs node2`."
     assert_rebuilt(config, cluster)
 
 

@@ -299,14 +299,14 @@ def test_a_cluster_that_works_is_not_recovered(
 def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, running: FakeNode, status: int) -> None:
     """Planted bug: a node without a status is treated as lost."""
     running.problem = status, {"detail": "not with this token"}
-    assert "node4 is running and may have more data, but it cannot be checked: not with this token" in refusal(config)
+    assert "running node node4 has newer data than the node being recovered: not with this token" in refusal(config)
     assert "there is no node 'node9' to ignore" in refusal(config, "--ignore", "node9")
     assert recover(config, config.node(3).data_dir, "--ignore", "node4").exit_code == 0
 
 
 def test_an_incomplete_status_stops_the_recovery_unless_the_node_is_empty(config: Config, running: FakeNode) -> None:
     del running.status["consensus"]["last_term"]
-    assert "does not report the Raft term of its last log entry" in refusal(config)
+    assert "too old to report where its log ends. Upgrade it, or stop node4" in refusal(config)
     running.status["consensus"] = None
     assert "consensus process is not responding" in refusal(config)
     running.problem = 503, {"detail": "no leader", "awaits_cluster": True}
@@ -320,7 +320,7 @@ def test_a_survivor_whose_api_hangs_or_is_down_stops_the_recovery(
     monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 0.5)
     leave(config, 3, LOG, applied=40)
     with socket.create_server(("127.0.0.1", getattr(config.nodes[4], port))):
-        assert "node4 is running and may have more data" in refusal(config)
+        assert "cannot check whether the running node node4 has newer data" in refusal(config)
 
 
 @pytest.mark.parametrize("known_to", ["the log", "another survivor"])

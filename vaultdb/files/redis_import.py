@@ -79,7 +79,7 @@ class ImportTarget:
             if _RATE_LIMITED.search(str(fault)):
                 deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
             elif ms_until(deadline_ns) <= 0:
-                raise Unavailable(f"the VaultDB cluster is not accepting writes ({fault})")
+                raise Unavailable(f"could not write to the VaultDB cluster: {fault}")
             self.close()
             self._addresses.append(self._addresses.pop(0))
             sleep_ms(_PAUSE_MS)

@@ -165,7 +165,7 @@ class TransferStore:
         document = response.document()
         if document is None:
             raise Unknown(
-                f"{node.address} sent an invalid response: HTTP status {response.status} without a JSON object"
+                f"{node.address} sent an unexpected response (HTTP {response.status}): the body is not a JSON object"
             )
         if response.status != 200:
             raise response.error()

@@ -105,7 +105,7 @@ def _translate_errors() -> Iterator[None]:
     try:
         yield
     except (ValueError, LookupError, TypeError, SyntaxError, EOFError, zlib.error, zipfile.BadZipFile) as error:
-        raise UnreadableFile(f"the workbook is damaged: {error}") from error
+        raise UnreadableFile(f"the workbook is damaged or is not in .xlsx format: {error}") from error
 
 
 def _parser(sheet: Any) -> Any:

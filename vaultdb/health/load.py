@@ -97,11 +97,11 @@ async def fetch(client: StatusClient) -> LoadReport:
     except NoAnswer as error:
         if error.status == 404:
             raise NoAnswer(
-                "the node runs an older release that does not report load statistics", status=error.status
+                "the node's release is too old to report its load; upgrade it", status=error.status
             ) from error
         raise
     except ValueError as error:
-        raise NoAnswer("the node's response to GET /load does not contain valid load statistics") from error
+        raise NoAnswer("the node sent an invalid response to GET /load") from error
 
 
 def merge(reports: Sequence[LoadReport]) -> _Row:

@@ -483,7 +483,7 @@ def _decimal_text(name: str, amount: Amount) -> bytes:
     given = amount if isinstance(amount, bytes) else b"%d" % amount
     number = decimals.parse(given)
     if number is None or (text := decimals.fixed_point(number)) is None:
-        wanted = f"a decimal number such as 12 or -0.5, of at most {decimals.BYTES_MAX} characters when written in full"
+        wanted = f"a decimal number such as 12 or -0.5, and fit in {decimals.BYTES_MAX} characters without an exponent"
         raise BadRequest(f"{name} is {shown(given)}; it must be {wanted}")
     return text
 

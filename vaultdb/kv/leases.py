@@ -230,7 +230,7 @@ class LeaseTable:
         """Return a lease that must exist. Raise BrokenInvariant if it does not."""
         row = self._state.row(rows.lease(name))
         if row is None:
-            raise BrokenInvariant(f"internal error: a key is attached to the lease {name}, which does not exist")
+            raise BrokenInvariant(f"internal error: a key is attached to the lease {name:x}, which does not exist")
         return rows.parse_lease(row)
 
 

@@ -101,8 +101,8 @@ def _check_space(node: NodeConfig) -> None:
     free = disks.free_bytes(node.config.data_path)
     if free < needed:
         raise Unavailable(
-            f"there is not enough disk space for a new copy next to the damaged data: {free // MIB:,} MiB are free,"
-            f" but {needed // MIB:,} MiB are needed"
+            f"there is not enough disk space for a new copy next to the damaged data ({needed // MIB:,} MiB needed,"
+            f" {free // MIB:,} MiB free)"
         )
 
 

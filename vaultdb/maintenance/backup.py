@@ -196,7 +196,7 @@ class _TarReader:
         try:
             header = tarfile.TarInfo.frombuf(self._read(tarfile.BLOCKSIZE), "utf-8", "surrogateescape")
         except tarfile.HeaderError as error:
-            raise CorruptData(f"the node sent an invalid backup: {error}") from error
+            raise CorruptData(f"a file header in the backup is damaged ({error}); run the backup again") from error
         if not header.isreg():
             raise CorruptData(f"{header.name!r} in the backup is not a regular file")
         if header.size < 0:

@@ -344,7 +344,7 @@ class Rebuild:
             while (row := self._row()) is None or not (row["caught_up"] and row["connected"]):
                 observed = view.probe_node(node)
                 if observed.failure is not None:
-                    raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
+                    raise Unavailable(f"{self._name} failed: {observed.failure}. See `vaultdb logs {self._name}`")
                 if observed.status is not None and observed.status.received_percent != received_percent:
                     stall_timer, received_percent = _StallTimer(self._name), observed.status.received_percent
                 now_at = reached if row is None else row["match_index"] or 0
@@ -375,7 +375,7 @@ class Rebuild:
                 return  # the node listens, but this command cannot read its status
             if observed.supervisor is None or clock.ms_until(deadline_ns) <= 0:
                 reason = observed.failure or observed.not_ready_reason or observed.error
-                self._notify(f"{self._name} has caught up, but is not ready: {reason}; see its log.")
+                self._notify(f"{self._name} has caught up, but is not ready: {reason}; see `vaultdb logs {node.name}`.")
                 return
             clock.sleep_ms(_POLL_MS)
 
@@ -478,7 +478,7 @@ def _check_disk(node: NodeConfig) -> None:
     if node.data_dir.exists() and node.data_dir.stat().st_dev != parent.stat().st_dev:
         raise Unavailable(
             f"{node.name} cannot be rebuilt: {node.data_dir} is on a different disk from {parent}, so its data cannot"
-            f" be moved aside; mount the disk at {parent}, or give the node a new directory with `node --join`"
+            f" be moved aside; mount the disk at {parent}, or give the node a new directory with `vaultdb node --join`"
         )
 
 

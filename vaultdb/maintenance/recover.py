@@ -92,7 +92,7 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
         if directory.is_mount() and not directory.is_symlink():
             raise Unavailable(f"{directory} is a mount point, which cannot be moved aside; choose another --data")
     if not is_taken and node.data_dir.is_symlink():
-        raise Unavailable(f"{node.data_dir} is a link, which cannot be replaced; remove it, or choose another --data")
+        raise Unavailable(f"{node.data_dir} is a symbolic link; remove the link, or choose another --data")
     return node
 
 

@@ -96,7 +96,7 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
         return None
     name, consensus = probed.node.name, probed.answer.get("consensus")
     if not consensus:
-        raise _cannot_compare(probed, "the node's consensus process is not responding")
+        raise _cannot_compare(probed, "its consensus process is not responding")
     if probed.cluster_id is None:
         return None
     if probed.serves or probed.answer.get("leader_id") is not None:
@@ -111,9 +111,7 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
             " the node as a new member. If that cluster lacks data that you need, stop all its nodes and try again"
         )
     if "last_term" not in consensus:
-        raise _cannot_compare(
-            probed, "the node runs an older release that does not report the Raft term of its last log entry"
-        )
+        raise _cannot_compare(probed, "its release is too old to report where its log ends", retry="Upgrade it")
     position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
     node = probed.answer.get("id", probed.node.id)
     return Survivor(f"{name} (running)", replace(mine, node=node, cluster_id=probed.cluster_id, **position))
@@ -135,12 +133,13 @@ def _is_running(probed: ProbedNode) -> bool:
     )
 
 
-def _cannot_compare(probed: ProbedNode, reason: str) -> Unavailable:
+def _cannot_compare(probed: ProbedNode, reason: str, retry: str = "") -> Unavailable:
     name = probed.node.name
-    retry = "Try again with the root token" if probed.node.config.security.tokens else "Try again"
+    retry = retry or ("Try again with the root token" if probed.node.config.security.tokens else "Try again")
     return Unavailable(
-        f"{name} is running and may have more data, but it cannot be checked: {reason}. {retry}, or stop {name} and"
-        f" compare the logs with `log verify`. To recover without its data, add --ignore {name}"
+        f"cannot check whether the running node {name} has newer data than the node being recovered: {reason}."
+        f" {retry}, or stop {name} and compare the two logs with `vaultdb log verify`. To recover without its data, add"
+        f" --ignore {name}"
     )
 
 
@@ -159,7 +158,7 @@ def _check_newest(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> Non
     if best is not None and best.end.position > mine.position:
         raise Unavailable(
             f"{best.name} has newer data: its last entry has term {best.end.term} and index {best.end.index}, while"
-            f" {source} ends at term {mine.term} and index {mine.index}; recover from that node"
+            f" {source} ends at term {mine.term} and index {mine.index}; recover from the newer data instead"
         )
 
 

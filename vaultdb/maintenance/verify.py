@@ -84,4 +84,4 @@ def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str) ->
         mark_verified(directory, manifest, target_dir)
         return "1 key" if found.keys == 1 else f"{found.keys:,} keys"
     except (IoFailed, OSError) as error:  # the backup is complete, but reading it needs space in TMPDIR
-        return f"keys not verified ({error}; run `backup verify` later)"
+        return f"keys not verified ({error}; run `vaultdb backup verify` later)"

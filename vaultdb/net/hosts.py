@@ -38,9 +38,7 @@ def canonical(host: str) -> str:
     except ValueError as error:
         raise ValueError("must be a host name or an IP address, without a port") from error
     if address.is_link_local or address.scope_id:
-        raise ValueError(
-            "must not be a link-local address (fe80::…) or have a zone (%), because these differ between machines"
-        )
+        raise ValueError("must not be a link-local address or have a zone suffix such as %eth0; use a routable address")
     return str(address.ipv4_mapped or address)
 
 
@@ -101,7 +99,7 @@ def addresses_of(host: str, port: int) -> list[SocketAddress]:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:  # two dots in a row, or more than 63 letters between dots
         raise socket.gaierror(
-            socket.EAI_NONAME, "invalid host name (a part between dots is empty, too long or malformed)"
+            socket.EAI_NONAME, "invalid host name; each dot-separated part must have 1 to 63 valid characters"
         ) from error
     distinct = dict.fromkeys(SocketAddress(family, address) for family, _, _, _, address in found)
     return sorted(distinct, key=lambda one: one.family is not socket.AF_INET)

@@ -120,8 +120,8 @@ def decode(name: str, content: bytes) -> bytes:
     header = _HEADER.match(content)
     if header is not None and int(header[1]) > VERSION:
         raise WrongRelease(
-            f"{name} has archive format {int(header[1])}, but this release supports format {VERSION}; use the release"
-            " that wrote it"
+            f"the archive file {name} has format {int(header[1])}, but this release supports only format {VERSION};"
+            " use the release that wrote it"
         )
     if header is None or int(header[1]) != VERSION or header[2] != _checksum(name, body := content[header.end() :]):
         raise CorruptData(f"the archive file {name} is damaged: it does not match its checksum")

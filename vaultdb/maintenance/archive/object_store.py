@@ -75,7 +75,7 @@ class ObjectStore:
             try:
                 return bytes(self._store.get(name).bytes())
             except (FileNotFoundError, self._exceptions.NotFoundError) as error:
-                raise NotFound(f"{name} does not exist in {self.location}") from error
+                raise NotFound(f"the archive file {name} does not exist in {self.location}") from error
 
         return self._request(f"read {name}", get)
 

@@ -183,7 +183,7 @@ class Timeline:
         try:
             return self.store.read(name)
         except NotFound as error:
-            raise CorruptData(f"{name} is missing from the archive") from error
+            raise CorruptData(f"the file {name} is missing from the archive") from error
 
 
 def latest(*positions: Position) -> Position:

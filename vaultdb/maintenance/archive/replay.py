@@ -61,7 +61,7 @@ def restorable_timelines(store: Store) -> list[Timeline]:
     """
     found = [timeline for timeline in reader.timelines(store) if timeline.bases()]
     if not found:
-        raise NotFound(f"there is no archive with a base backup in {store.location}")
+        raise NotFound(f"{store.location} is not an archive, or has no base backup yet")
     return found
 
 
@@ -216,8 +216,8 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
         is_done = replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance)
     if until.time_ms is not None and not replay.time_ms:
         raise NotFound(
-            "cannot restore by time, because times are recorded only after `vaultdb cluster upgrade`; specify a"
-            " revision instead"
+            "cannot restore by time: this part of the archive has no timestamps, because it was written before"
+            " `vaultdb cluster upgrade` was run; specify a revision instead"
         )
     if until.time_ms is not None:
         with closing(_readable_entries(timeline, replay.position.applied_index, display)) as following:

@@ -103,7 +103,7 @@ class DirectoryStore:
             try:
                 return (self._root / name).read_bytes()
             except FileNotFoundError as error:
-                raise NotFound(f"{name} does not exist in {self.location}") from error
+                raise NotFound(f"the archive file {name} does not exist in {self.location}") from error
 
     def names(self, folder: str, after: str = "") -> Iterator[str]:
         for child in self._children(folder):

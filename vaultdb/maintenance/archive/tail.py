@@ -76,7 +76,7 @@ def archive_tail(config: Config, store: Store) -> Position:
                     raise Unavailable(f"{store.location}: {missing}")
             if faults:
                 raise Unavailable(
-                    f"revision {revision} is archived, but later writes may be missing, because a node's data cannot be"
+                    f"revision {revision} is archived, but later writes may exist on a node whose data could not be"
                     f" read. {' '.join(faults).rstrip('.')}"
                 )
             return head

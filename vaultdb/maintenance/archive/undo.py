@@ -105,8 +105,8 @@ def archived_keys(
             except CorruptData as error:
                 if cluster is None:
                     raise CorruptData(
-                        "cannot check which keys were purged after the restore point, because the cluster is down and"
-                        f" the archive cannot be read ({error})"
+                        "cannot check which keys were purged after the restore point while the cluster is down, because"
+                        f" the archive cannot be read: {error}"
                     ) from error
                 warn(f"the archive's latest state cannot be read: {error}")
         if cluster is not None and not is_complete:
