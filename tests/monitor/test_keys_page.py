@@ -300,7 +300,7 @@ def test_edits_are_conditional_on_the_displayed_revision(keys_cluster: KeysClust
     page.goto(f"{keys_cluster.url}/#/keys?prefix=odd/foreign&key=odd/foreign")
     page.get_by_role("button", name="Delete").click()
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
-    watched_page.wait_for_text(".key-note", "this token may not")
+    watched_page.wait_for_text(".key-note", "this token has no write access")
 
 
 def test_the_keys_page_is_accessible(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:

@@ -303,7 +303,7 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_continue(node: StorageNo
     wait_until(lambda: node.api.status()["applied_index"] == 10, "entries are applied, as long as they come")
     batch = node.api.request(ipc.CHECKPOINT, "backup-1")
     assert node.api.expect(ipc.CHECKPOINT_REPLY) == [
-        batch, False, f"less than {RESERVE_BYTES} bytes are free on the disk", 0, 0
+        batch, False, "free disk space is below disk.reserve_bytes; free some space", 0, 0
     ]  # fmt: skip
     status = node.api.status()
     assert (status["flushed_index"], status["takes_writes"]) == (5, True)

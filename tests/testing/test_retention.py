@@ -43,7 +43,7 @@ def test_rules_are_set_listed_and_removed(client: Client[bytes]) -> None:
     assert client.retention() == [RetentionRule("prices/", None, 3), RetentionRule("risk/")]
     with pytest.raises(NotFound, match='no retention rule for the prefix "x"'):
         client.remove_retention("x")
-    with pytest.raises(BadRequest, match="age_ms must be a number from 60000"):
+    with pytest.raises(BadRequest, match='"age_ms" must be a number from 60000'):
         client.set_retention("x", age_s=1)
     with pytest.raises(BadRequest, match="count"):
         client.set_retention("x", count=0)

@@ -122,7 +122,7 @@ def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
         rights.check_purge(b"a/1")
         assert rights.covers(Rights(purge=(b"a/x",)))
     for rights in (purger, DESK):
-        with pytest.raises(Forbidden, match="may not purge"):
+        with pytest.raises(Forbidden, match="is not allowed to purge"):
             rights.check_purge(b"b/1")
         assert not rights.covers(Rights(purge=(b"a",)))
     assert not DESK.covers(purger)
@@ -462,5 +462,5 @@ def test_comparing_a_range_needs_the_right_to_read_all_of_it() -> None:
     reader = Rights(read=(b"a/",))
     reader.check_command(comparison(b"a/", b"a0"))
     for rights, start, end in ((reader, b"a/", b"b"), (reader, b"a/", b""), (Rights(write=(b"",)), b"a/", b"a0")):
-        with pytest.raises(Forbidden, match="may not read some of the keys"):
+        with pytest.raises(Forbidden, match="no read access to part of the requested range"):
             rights.check_command(comparison(start, end))

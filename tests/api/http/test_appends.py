@@ -29,7 +29,7 @@ def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
 @pytest.mark.parametrize(
     ("target", "document", "cause"),
     [
-        ("/append", None, "prefix is missing"),
+        ("/append", None, '"prefix" is missing'),
         ("/append?prefix=", None, "prefix is empty"),
         ("/append?prefix=t&ttl_ms=0", None, "ttl_ms"),
         ("/append?prefix=t&lease=1", None, "lease"),

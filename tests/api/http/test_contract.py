@@ -97,7 +97,7 @@ class TestWrites:
             (b'{"a": "1"} x', "the body is not JSON"),
             (b"\xef\xbb\xbf{}", "the JSON object is empty"),
             (b'{"a": "\xff"}', "the body is not UTF-8"),
-            ('{"a": "1"}'.encode("utf-16"), "the body is not UTF-8"),
+            ('{"a": "1"}'.encode("utf-16"), "the body appears to be encoded as UTF-16"),
             (b'{"a": "1", "a": "2"}', 'the key "a" is given twice'),
             (b'{"a": "\\ud800"}', "unpaired surrogate"),
             (b'{"\\udc00": "1"}', "unpaired surrogate"),

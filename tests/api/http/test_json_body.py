@@ -95,7 +95,7 @@ def test_a_byte_order_mark_is_accepted(frontend: Frontend, target: str) -> None:
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 def test_other_encodings_are_named(encoding: str) -> None:
     detail = refused('{"a": "b"}'.encode(encoding))
-    assert detail == f"the body is not UTF-8: it looks like {encoding.upper()}; save or send it as UTF-8"
+    assert detail == f"the body appears to be encoded as {encoding.upper()}; save or send it as UTF-8"
 
 
 @pytest.mark.parametrize(

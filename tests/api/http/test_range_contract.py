@@ -121,8 +121,8 @@ class TestPages:
     @pytest.mark.parametrize(
         ("query", "phrase"),
         [
-            ("limit=0", "limit must be a number from 1"),
-            (f"limit={PAGE_KEYS_MAX + 1}", "limit must be a number from 1 to 10000"),
+            ("limit=0", '"limit" must be a number from 1'),
+            (f"limit={PAGE_KEYS_MAX + 1}", '"limit" must be a number from 1 to 10000'),
             ("limit=x", "limit"),
             ("limit=-1", "limit"),
             ("prefix=a&start=b", "prefix"),

@@ -497,7 +497,7 @@ class TestRanges:
             ("prefix=a&start=b", "prefix cannot be combined"),
             ("start=b&end=a", "the range is empty"),
             ("start=b&end=b", "the range is empty"),
-            ("prefix=%FF", "the parameter prefix is not UTF-8"),
+            ("prefix=%FF", 'the parameter "prefix" is not valid UTF-8'),
             ("prefix=a&limit=0", "limit"),
             (f"prefix=a&limit={limits.COMMAND_OPERATIONS_MAX + 1}", str(limits.COMMAND_OPERATIONS_MAX)),
             ("prefix=a&cursor=x", 'the parameter "cursor" is unknown'),

@@ -274,7 +274,8 @@ def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
     harness = CheckpointHarness(tmp_path, FullDisk(tmp_path, 1_000))
     harness.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
     harness.request("one")
-    assert harness.turn_until_answered()[3:] == [False, "less than 1000 bytes are free on the disk", 0, 0]
+    reason = "free disk space is below disk.reserve_bytes; free some space"
+    assert harness.turn_until_answered()[3:] == [False, reason, 0, 0]
     assert harness.flusher.flushed_index == 0
     harness.close()
 

@@ -85,17 +85,17 @@ class Rights(NamedTuple):
 
     def check_read(self, key: bytes) -> None:
         if not self.may_read(key):
-            raise Forbidden(f"this token may not read {shown(key)}").naming(key=key.decode(errors="replace"))
+            raise Forbidden(f"this token has no read access to {shown(key)}").naming(key=key.decode(errors="replace"))
 
     def check_write(self, key: bytes) -> None:
         if not self.may_write(key):
-            raise Forbidden(f"this token may not write {shown(key)}").naming(key=key.decode(errors="replace"))
+            raise Forbidden(f"this token has no write access to {shown(key)}").naming(key=key.decode(errors="replace"))
 
     def check_purge(self, key: bytes) -> None:
         if not self.may_purge(key):
             message = (
-                f'this token may not purge {shown(key)}; that requires the "purge" right for this key, or the'
-                f' "{MEMBERS}" right'
+                f'this token is not allowed to purge {shown(key)}; that requires the "purge" right for this key,'
+                f' or the "{MEMBERS}" right'
             )
             raise Forbidden(message).naming(key=key.decode(errors="replace"))
 
@@ -105,9 +105,9 @@ class Rights(NamedTuple):
         """
         for access, prefixes in (("read", self.read), ("write", self.write if writes else (b"",))):
             if not any(_prefix_contains(start, end, prefix) for prefix in prefixes):
-                allowed = ", ".join(f"prefix={prefix.decode(errors='replace')}" for prefix in prefixes[:3])
-                hint = (f"; it has access to {allowed}") if allowed else ""
-                raise Forbidden(f"this token may not {access} some of the keys in the requested range{hint}")
+                allowed = " or ".join(f"prefix={prefix.decode(errors='replace')}" for prefix in prefixes[:3])
+                hint = f"; use a range that it can {access}, such as {allowed}" if allowed else ""
+                raise Forbidden(f"this token has no {access} access to part of the requested range{hint}")
 
     def check_command(self, command: Command) -> None:
         """Check every key that a command names. Unknown commands are refused."""

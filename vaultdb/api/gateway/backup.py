@@ -78,7 +78,7 @@ def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> 
 
 def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
     what = "did not respond in time" if sent else "is not running"
-    raise Unavailable(f"cannot start the backup, because this node's storage process {what}")
+    raise Unavailable(f"cannot start the backup, because this node's storage process {what}; try another node")
 
 
 class Backup:
@@ -160,7 +160,8 @@ class Backup:
                 chunk = content.read(min(CHUNK_BYTES, remaining_bytes))
                 if not chunk:
                     raise IoFailed(
-                        f"the backup failed: the file {file.name} is {remaining_bytes} bytes shorter than expected"
+                        f"the backup failed: the node's file {file.name} is {remaining_bytes} bytes shorter than"
+                        " expected; check its disk, or back up another node"
                     )
                 remaining_bytes -= len(chunk)
                 yield chunk if remaining_bytes else chunk + _padding(file.bytes)
@@ -232,7 +233,7 @@ class BackupManager:
             manifest = checkpoint.load(directory)
         except (OSError, CorruptData) as error:
             raise Unavailable(
-                f"the backup failed, because this node cannot read its snapshot of the database: {error}"
+                f"cannot read the snapshot taken for this backup: {error}; try again, or back up another node"
             ) from error
         created = datetime.fromtimestamp(wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         described = dataclasses.replace(manifest, cluster_id=cluster_id, created=created, version=__version__)

@@ -520,7 +520,7 @@ answers.
 def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
     """Raise the error for a membership request that got no reply."""
     if not sent:
-        raise Unavailable("the consensus process of this node is not running; the request was not sent")
+        raise Unavailable("the consensus process of this node is not running; try again, or use another node")
     if is_change:
         raise Unknown("the request timed out; the change may have happened, or may still happen")
     raise Unavailable("the request timed out while waiting for the leader; try again")

@@ -55,7 +55,10 @@ class IdempotencyKey(NamedTuple):
         key = b"%s\x00%d" % (self.key, position)
         if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
             limit = limits.IDEMPOTENCY_KEY_BYTES_MAX - (len(key) - len(self.key))
-            raise BadRequest(f"Idempotency-Key has {len(self.key)} characters; the limit for this write is {limit}")
+            raise BadRequest(
+                f"Idempotency-Key has {len(self.key)} characters; the limit for this write is {limit},"
+                " because the node adds a suffix to it"
+            )
         return self._replace(key=key)
 
     def encode(self, command: Command) -> list[Any]:

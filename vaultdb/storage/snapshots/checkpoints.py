@@ -134,7 +134,7 @@ class CheckpointMaker:
     def _check_flush(self, pending: _PendingFlush) -> None:
         if not self._disk_space.has_free_space():
             self._flushing = None
-            self._refuse(pending.request, f"less than {self._disk_space.reserve_bytes} bytes are free on the disk")
+            self._refuse(pending.request, "free disk space is below disk.reserve_bytes; free some space")
         elif self._flusher.flushed_index < pending.wanted_index:
             return
         elif pending.flushes < _FLUSHES_MAX and self._engine.memtable_bytes > _UNFLUSHED_BYTES_MAX:

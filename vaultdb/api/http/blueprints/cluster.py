@@ -58,7 +58,7 @@ class MemberChange(TypedDict):
 def _parse_change(members: Any) -> Fields:
     change = dict(members).get("change") if type(members) is tuple else "add"
     if change not in ("add", "promote", "demote", "remove"):
-        raise BadRequest('the field "change" must be one of add, promote, demote, remove').naming(field="change")
+        raise BadRequest('the field "change" must be "add", "promote", "demote" or "remove"').naming(field="change")
     return json_body.validate(NewMember if change == "add" else MemberChange, members)
 
 

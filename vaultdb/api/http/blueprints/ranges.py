@@ -86,7 +86,7 @@ async def scan(
         return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)
     if (query.limit or 0) > PAGE_KEYS_MAX:
         raise BadRequest(
-            f"the parameter limit must be a number from 1 to {PAGE_KEYS_MAX};"
+            f'the parameter "limit" must be a number from 1 to {PAGE_KEYS_MAX};'
             f' to stream more keys, send the header "Accept: {ndjson.MEDIA_TYPE}"'
         )
     state, cursor, rows = await current_node.scans.page(spec, json_rows.rows)

@@ -99,9 +99,9 @@ class Query(BaseModel):
                 hint = (f"the valid parameters are {', '.join(known)}") if known else "this route takes no parameters"
                 raise BadRequest(f"the parameter {shown(name)} is unknown; {hint}")
             if name in given:
-                raise BadRequest(f"the parameter {name} is given twice")
+                raise BadRequest(f'the parameter "{name}" is given twice')
             if re.search("[\udc80-\udcff]", value):
-                raise BadRequest(f"the parameter {name} is not UTF-8")
+                raise BadRequest(f'the value of the parameter "{name}" is not valid UTF-8')
             given[name] = value
         try:
             return cls.model_validate(given)
@@ -109,7 +109,7 @@ class Query(BaseModel):
             first = error.errors()[0]
             name = str(first["loc"][0])
             reason = re.sub(r"^\w+ should", "must", first["msg"].removeprefix("Value error, "))
-            raise BadRequest(f"the parameter {name} {reason if name in given else 'is missing'}") from None
+            raise BadRequest(f"the parameter {shown(name)} {reason if name in given else 'is missing'}") from None
 
     def check_headers(self, headers: Headers) -> None:
         """Raise BadRequest if a header conflicts with these parameters."""
@@ -141,10 +141,10 @@ class LevelQuery(Query):
         if self.consistency != "bounded":
             self.refuse("max_staleness_ms", because="requires consistency=bounded")
         elif self.max_staleness_ms == NO_BOUND:
-            raise BadRequest("consistency=bounded requires the parameter max_staleness_ms")
+            raise BadRequest('consistency=bounded requires the parameter "max_staleness_ms"')
         if self.consistency == "session" and "min_revision" not in self.model_fields_set:
             raise BadRequest(
-                "consistency=session requires the parameter min_revision, the revision that the node must have reached"
+                'consistency=session requires the parameter "min_revision"; set it to the latest revision you have seen'
             )
         return ConsistencyLevel(self.consistency, self.max_staleness_ms, self.min_revision)
 

@@ -67,7 +67,7 @@ def reject_unsupported(headers: Headers, names: frozenset[bytes]) -> None:
     """Raises NotImplementedYet if one of `names` is among the headers."""
     if not names.isdisjoint(headers):
         name = next(name for name in sorted(names) if name in headers).decode().title()
-        raise NotImplementedYet(f"{name} is not supported; send the request without it")
+        raise NotImplementedYet(f"the {name} header is not supported on this route; send the request without it")
 
 
 def weights(accept: bytes, *types: bytes) -> list[float]:
@@ -100,8 +100,8 @@ def reject_cross_site(headers: Headers, action: str = "send write requests to th
     site = headers.get(b"sec-fetch-site", b"none")
     if site not in _TRUSTED_SITES:
         what = f"Sec-Fetch-Site: {shown(site.decode('latin-1'))}"
-        raise Forbidden(f"a web page from another site may not {action} ({what})")
+        raise Forbidden(f"a web page from another site cannot {action} ({what})")
     origin = headers.get(b"origin")
     if origin is not None and not hosts.is_origin_of(origin, headers.get(b"host", b"")):
         what = f"Origin: {shown(origin.decode('latin-1'))}"
-        raise Forbidden(f"a web page from another site may not {action} ({what} does not match the Host header)")
+        raise Forbidden(f"a web page from another site cannot {action} ({what} does not match the Host header)")

@@ -145,7 +145,7 @@ def _text_of(body: bytes) -> str:
     if body[:2] != b'{"':
         encoding = json.detect_encoding(body)
         if not encoding.startswith("utf-8"):
-            raise BadRequest(f"the body is not UTF-8: it looks like {encoding.upper()}; {_AS_UTF8}")
+            raise BadRequest(f"the body appears to be encoded as {encoding.upper()}; {_AS_UTF8}")
         body = body.removeprefix(codecs.BOM_UTF8)
     try:
         return body.decode()

@@ -68,7 +68,10 @@ def wait_for(awaitable: Awaitable[T]) -> T:
         future = steps.send(None)
         if parent is None or not is_active():
             steps.close()
-            raise RuntimeError("async code can be awaited only while a VaultDB node is handling a request")
+            raise RuntimeError(
+                "cannot wait for async code outside the node's event loop (a plain `def` view runs in a thread);"
+                " call it from an `async def` view"
+            )
         while True:
             try:
                 parent.switch(future)
