@@ -214,7 +214,7 @@ def test_a_file_is_read_as_editors_on_windows_write_it(tmp_path: Path) -> None:
 def test_a_syntax_error_is_reported_with_its_line(tmp_path: Path, line: str, hint: str) -> None:
     (fault,) = faults(tmp_path, f"data_dir = 'd'\n{line}\n")
     assert fault.startswith("the file is not valid TOML: ")
-    assert fault.endswith(f"(at line 2, column {fault.partition('column ')[2].partition(')')[0]}): {line}; {hint}")
+    assert fault.endswith(f"(at line 2, column {fault.partition('column ')[2].partition(')')[0]}) in `{line}`; {hint}")
 
 
 def test_a_file_that_ends_too_soon_has_no_line_to_show(tmp_path: Path) -> None:

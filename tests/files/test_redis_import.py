@@ -136,7 +136,7 @@ def test_a_password_that_the_server_repeats_is_not_shown(reply: str) -> None:
         with server.accept()[0] as connection:
             connection.sendall(f"-{reply}\r\n".encode())
             message = str(connecting.exception())
-    assert "refuses: ERR" in message
+    assert "rejected the connection: ERR" in message
     assert "secr" not in message + repr(address)
 
 

@@ -41,7 +41,7 @@ def check_node(node: NodeConfig) -> None:
     check_keys(node)
     holder = lock_holder(node.lock_path)
     if holder is not None:
-        raise AlreadyOwned(f"{node.data_dir} is in use by {holder}")
+        raise AlreadyOwned(f"the data directory {node.data_dir} is in use by {holder}; stop that process first")
     check_ports_of([node])
 
 
@@ -65,7 +65,7 @@ def check_data_free(config: Config) -> None:
     """Raise AlreadyOwned, naming the processes, if a launcher or any node is running on the data directory."""
     launcher = lock_holder(record.lock_path(config))
     if launcher is not None:
-        advice = "the cluster is already running; use `status` to inspect it, or `stop` to stop it"
+        advice = "the cluster is already running; use `vaultdb status` to inspect it, or `vaultdb stop` to stop it"
         raise AlreadyOwned(f"{config.data_path} is in use by {launcher}: {advice}")
     nodes = [config.node(address.id) for address in config.nodes]
     taken = [
@@ -127,9 +127,13 @@ def _ports_of(node: NodeConfig) -> list[_Port]:
 
 
 def _check_free(wanted: list[_Port]) -> None:
-    faults = [f"{hosts.with_port(*port[:2])} ({port.use}): {fault}" for port in wanted if (fault := _bind_error(port))]
+    addresses: dict[str, list[str]] = {}
+    for port in wanted:
+        if fault := _bind_error(port):
+            addresses.setdefault(fault, []).append(f"{hosts.with_port(*port[:2])} ({port.use})")
+    faults = [f"cannot listen on {', '.join(failed)}: {fault}" for fault, failed in addresses.items()]
     if faults:
-        raise AddressTaken(f"cannot listen on {', '.join(faults)}")
+        raise AddressTaken("; ".join(faults))
 
 
 def _bind_error(port: _Port) -> str | None:

@@ -212,7 +212,7 @@ def _typo_hint(text: str, fault: str) -> str:
     line = text.split("\n")[int(place[1]) - 1].strip()
     found = ((typo.search(line.partition("#")[0]), words) for typo, words in _TYPOS)
     hint = next((f"; {words.format(match[0])}" for match, words in found if match), "")
-    return f": {line[:80]}{hint}"
+    return f" in `{line[:80]}`{hint}"
 
 
 def _assignments(environment: Mapping[str, str], overrides: Sequence[str]) -> list[tuple[str, str, str]]:

@@ -208,7 +208,7 @@ class ConsensusProcess:
             self._driver.on_durable(self._writer.completions())
         elif self._writer.busy_ms(now_ns) > self._stall_timeout_ms:
             raise IoFailed(
-                f"a write to the Raft log has not completed within {self._stall_timeout_ms} ms; check the disk"
+                f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
             )
         self._scrub.check()
         for frame in frames:

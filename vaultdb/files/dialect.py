@@ -70,7 +70,7 @@ def find_delimiter(sample: str) -> str:
         best.remove(",")
     if len(best) > 1 and best[0] != "\t":
         names = " or ".join(DELIMITERS[one] for one in best)
-        raise UnreadableFile(f"the delimiter could be {names}; choose one with --delimiter '{best[0]}' or '{best[1]}'")
+        raise UnreadableFile(f"the delimiter could be {names}; use --delimiter '{best[0]}' or --delimiter '{best[1]}'")
     return best[0]
 
 

@@ -114,5 +114,5 @@ def write(top: Path, key: str, value: bytes) -> None:
         ) from None
     except OSError as error:
         raise UnreadableFile(
-            f"the key {shown(key)} cannot be a file name ({error.strerror}); export as JSON Lines instead"
+            f"the key {shown(key)} cannot be saved as a file: {error.strerror}; export as JSON Lines instead"
         ) from error

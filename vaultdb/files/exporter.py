@@ -159,7 +159,8 @@ def write_csv(
             except UnicodeEncodeError as error:
                 character = error.object[error.start]
                 raise UnreadableFile(
-                    f"{shown(key)} contains {character!r}, which cannot be encoded in {encoding}; use utf-8"
+                    f"the row for the key {shown(key)} contains {character!r}, which cannot be encoded in {encoding};"
+                    " use --encoding utf-8"
                 ) from None
             count += 1
             advance(1)

@@ -77,7 +77,7 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
             size += len(rest)
             if size > encoding.LINE_CHARACTERS_MAX:
                 raise UnreadableFile(
-                    f"the object in line {location} has more than {encoding.LINE_CHARACTERS_MAX:,} characters"
+                    f"the object on line {location} exceeds the limit of {encoding.LINE_CHARACTERS_MAX:,} characters"
                 )
             parts.append(f"{rest} " if rest.endswith(",") else rest)
         elif between := rest.strip("[], \t"):

@@ -157,7 +157,7 @@ def _layout_of_rows(
     is_object = len(values) > 1
     if is_object and len({columns[number] for number in values}) < len(values):
         raise UnreadableFile(
-            "two columns have the same name, so they cannot be in one JSON object; choose columns with --value"
+            "two columns have the same name, but JSON field names must be unique; choose columns with --value"
         )
     return TableLayout(
         coding, delimiter, has_header, skip, columns, keys, values, is_object, options.separator, has_spaces,

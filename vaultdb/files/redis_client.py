@@ -87,7 +87,7 @@ class RedisClient:
             if trust is not None:
                 self._socket = trust.context().wrap_socket(self._socket, server_hostname=address.host)
         except OSError as error:
-            raise Unavailable(f"{address} cannot be reached: {reason(error)}") from error
+            raise Unavailable(f"the Redis server at {address} cannot be reached: {reason(error)}") from error
         greeting: list[RedisRequest] = [["SELECT", address.database]] if address.database else []
         if address.password is not None:
             greeting.insert(0, ["AUTH", *([address.user] if address.user else []), address.password])
@@ -102,7 +102,7 @@ class RedisClient:
             refusal = str(faults[0]).partition(", with args")[0]
             if address.password:
                 refusal = re.sub(rf"(?<![\w-]){re.escape(address.password)}(?![\w-])", "***", refusal)
-            raise Unavailable(f"{address} refuses: {refusal}")
+            raise Unavailable(f"the Redis server at {address} rejected the connection: {refusal}")
 
     def __enter__(self) -> Self:
         return self
@@ -116,7 +116,7 @@ class RedisClient:
         """
         (reply,) = self.pipeline([request])
         if isinstance(reply, hiredis.ReplyError):
-            raise Unavailable(f"{self.address} rejected the command {_text(request[0])}: {reply}")
+            raise Unavailable(f"the Redis server at {self.address} rejected the command {_text(request[0])}: {reply}")
         return reply
 
     def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
@@ -127,7 +127,10 @@ class RedisClient:
             self._socket.sendall(b"".join(pack_command(tuple(request)) for request in requests))
             return [self._receive() for _ in requests]
         except (OSError, hiredis.ProtocolError) as error:
-            raise Unknown(f"{self.address} did not answer: {error}") from error
+            raise Unknown(
+                f"a request to the Redis server at {self.address} failed: {error};"
+                " check that the server is running and reachable"
+            ) from error
 
     def close(self) -> None:
         self._socket.close()

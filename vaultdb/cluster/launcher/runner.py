@@ -144,7 +144,9 @@ class ClusterRunner:
                 ended = "; ".join(member.describe_exit() for member in self._members if member in [*failed, *damaged])
                 raise Unavailable(f"the cluster did not start: {ended}")
             for member in failed:
-                self._notify(f"{member.describe_exit()}; it stays down until you run `rebuild {member.node.name}`")
+                self._notify(
+                    f"{member.describe_exit()}; it stays down until you run `vaultdb rebuild {member.node.name}`"
+                )
             observed = self._probe_nodes()
             if not observed.lacks_quorum:
                 quorum_deadline_ns = clock.deadline_after_ms(QUORUM_DEADLINE_MS)
@@ -201,7 +203,9 @@ class ClusterRunner:
             elif member.node.config.cluster.self_healing and member.schedule_restart(now_ns):
                 self._notify(f"{member.describe_exit()}; restarting it")
             else:
-                self._notify(f"{member.describe_exit()}; it stays down until you run `restart {member.node.name}`")
+                self._notify(
+                    f"{member.describe_exit()}; it stays down until you run `vaultdb restart {member.node.name}`"
+                )
 
     def _handle_request(self, request: ControlRequest) -> None:
         if request.command == "stop":

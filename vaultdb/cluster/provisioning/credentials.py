@@ -71,7 +71,7 @@ def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[st
     lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else [_HEADER]
     member_lines = [f"{row['name']} {known}" for row in members for known in row.get("public_keys", ())]
     if len(lines) == 1 and not member_lines:
-        advice = "copy the file from another node, or run `vaultdb cluster upgrade` there, which shares the keys"
+        advice = "copy the file from another node, or run `vaultdb cluster upgrade` on that node to share the keys"
         raise ConfigInvalid(
             str(path), [f"the peers file does not contain the public keys of the other nodes; {advice}"]
         )

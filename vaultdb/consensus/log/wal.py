@@ -370,7 +370,7 @@ class WriteAheadLog:
             if (header.cluster, header.node) != (self._cluster, self._node):
                 raise WrongIdentity(
                     f"the log in {self._directory} belongs to node {header.node} of cluster {header.cluster!r},"
-                    f" not to node {self._node} of {self._cluster!r}"
+                    f" not to node {self._node} of cluster {self._cluster!r}; check the data directory setting"
                 )
             headers[number] = header, end
             if header.begins:

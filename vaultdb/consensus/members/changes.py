@@ -93,9 +93,9 @@ def reuses_node_id(argument: Any, roster: Roster) -> bool:
 def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> tuple[NodeId, RosterMember]:
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
     if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
-        taken = f"{', '.join(_ADDRESS_FIELDS)}, and optionally id and public_key"
+        taken = f"{', '.join(_ADDRESS_FIELDS)} (id and public_key are optional)"
         given = ", ".join(str(name) for name in fields if name != "change") or "none of them"
-        raise BadRequest(f"adding a member requires the fields {taken}; the request has {given}")
+        raise BadRequest(f"adding a member requires the fields {taken}, but the request has {given}")
     key = fields.get("public_key")
     if key is not None and not is_key(key):
         raise BadRequest("the new member's public_key must be 32 bytes in base64")

@@ -127,8 +127,8 @@ class SnapshotFetcher:
         if free - missing_bytes < self._reserve_bytes:
             raise OSError(
                 errno.ENOSPC,
-                f"it needs {missing_bytes >> 20} MiB of disk space plus a reserve of"
-                f" {self._reserve_bytes >> 20} MiB, but only {free >> 20} MiB are free",
+                f"the disk has only {free >> 20} MiB free, but {self._reserve_bytes >> 20} MiB must stay free after"
+                f" the transfer ({missing_bytes >> 20} MiB left to receive); free up disk space",
             )
 
     def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:
