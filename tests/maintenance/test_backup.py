@@ -264,7 +264,7 @@ def test_a_node_is_restored_into_its_existing_directory(source: Path, existing: 
     with pytest.raises(CorruptData):
         restore.restore(config, source, manifest, 1_000, ignore)
     assert set(os.listdir(existing)) == before
-    with pytest.raises(Unavailable, match="is a link, which cannot be replaced"):
+    with pytest.raises(Unavailable, match="is a symbolic link; remove the link"):
         recover.target_of(config, source, cast(Any, SimpleNamespace(cluster=config.cluster.name, node=1)), None)
     (source / "extra").unlink()
     restore.restore(config, source, manifest, 1_000, ignore)
