@@ -157,7 +157,7 @@ class ClusterAdmin:
         refusals = [error for error in failures if isinstance(error, Unauthorized | Forbidden)]
         if refusals or len(failures) == 1:  # other nodes would refuse that token too
             raise (refusals or failures)[0]
-        raise Unavailable("no node could start a backup: " + "; ".join(map(str, failures)))
+        raise Unavailable(f"no node could start a backup: {_summary(failures)}")
 
     def backup_here(self) -> http.client.HTTPResponse:
         """Start a backup of the data that one node has applied, without consulting the leader. This client must have
@@ -195,10 +195,10 @@ class ClusterAdmin:
         except VaultError as error:
             if error.is_answer:
                 raise
-            raise NotReached(f"{node.address} did not start a backup ({_reason(error)})") from error
+            raise NotReached(str(error)) from error
         if stream.length is None:
             stream.close()
-            raise NotReached(f"{node.address} did not start a backup: its response has no Content-Length header")
+            raise NotReached(f"{node.address} sent a backup without a Content-Length header; is it behind a proxy?")
         return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
@@ -218,11 +218,7 @@ class ClusterAdmin:
         answered = [error for error in failures if not isinstance(error, NotReached)]
         if answered:
             raise answered[-1]
-        by_reason: dict[str, list[str]] = {}
-        for failure in failures:
-            address, _, why = str(failure).partition(" ")
-            by_reason.setdefault(why, []).append(address)
-        reasons = "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
+        reasons = _summary(failures)
         raise Unavailable(
             f"no node is responding: {reasons}. Check that the nodes are running and the addresses are correct"
         )
@@ -237,11 +233,12 @@ class ClusterAdmin:
         except Unavailable as error:
             raise NotReached(str(error)) from error
         except Unknown as error:
-            raise unanswered(f"{node.address} did not answer: {_reason(error)}") from error
+            context = "" if str(error).startswith(node.address) else f"{node.address} sent an invalid response: "
+            raise unanswered(f"{context}{error}") from error
         document = response.document()
         if document is None:
             raise unanswered(
-                f"{node.address} sent a response that is not a JSON object (HTTP status {response.status})"
+                f"{node.address} did not return a JSON object (HTTP status {response.status}); is it a VaultDB node?"
             )
         if 300 <= response.status < 500 and "outcome" not in document:
             raise NotReached(
@@ -256,9 +253,13 @@ class NotReached(Unavailable):
     """A node could not be reached or did not respond, so the request can be sent to another one."""
 
 
-def _reason(error: VaultError) -> str:
-    """Describe why a request got no response, without the error number."""
-    return getattr(error.__cause__, "strerror", None) or str(error.__cause__ or error)
+def _summary(failures: Sequence[VaultError]) -> str:
+    """Join the error messages, merging those that differ only in the address they begin with."""
+    by_reason: dict[str, list[str]] = {}
+    for message in dict.fromkeys(map(str, failures)):
+        address, _, why = message.partition(" ")
+        by_reason.setdefault(why, []).append(address)
+    return "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
 
 
 def address_of(url: str) -> tuple[str, int]:

@@ -73,9 +73,9 @@ def _encode_decimal(value: Decimal) -> bytes:
 def _decode_decimal(value: bytes) -> Decimal:
     number = decimals.parse(value)
     if number is None:
-        limit = f"{decimals.BYTES_MAX} characters, 4 digits in the exponent"
+        limit = f"{decimals.BYTES_MAX} characters and 4 exponent digits"
         text = value[:60].decode(errors="replace")
-        raise ValueError(f"{text!r} is not a decimal number, or exceeds the limits ({limit})")
+        raise ValueError(f"{text!r} is not a decimal number with at most {limit}")
     return number
 
 
@@ -114,7 +114,7 @@ def _encode_decimal_json(value: Any) -> bytes:
 
     parts = _json_text(value, placeholder).split(f'"{_PLACEHOLDER}"')
     if len(parts) != len(numbers) + 1:
-        raise ValueError("the value contains a string that cannot be encoded as UTF-8")
+        raise ValueError("it contains a string that cannot be encoded as UTF-8")
     return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True)).encode()
 
 

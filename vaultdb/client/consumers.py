@@ -231,7 +231,7 @@ class BaseConsumer(Generic[V]):
             raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
         if position < self._done:
             raise BadRequest(
-                f"cannot commit entry {position}, because {self} is already at entry {self._done}; use seek to go back"
+                f"cannot commit entry {position}, because {self} is already at entry {self._done}; use seek() to rewind"
             )
         if self._has_committed_batch and not self._has_warned_of_batch:
             self._has_warned_of_batch = True
@@ -295,7 +295,7 @@ class BaseConsumer(Generic[V]):
     def _check(self, *, is_in_doubt: bool) -> None:
         if is_in_doubt:
             raise Lost(
-                f"{self} cannot continue, because the outcome of its last commit is not known; call consume again to"
+                f"{self} cannot continue, because the outcome of its last commit is unknown; call consume() again to"
                 " resume from the stored position"
             )
         if not self._stored_revision or not self._lock.is_held:
@@ -304,8 +304,8 @@ class BaseConsumer(Generic[V]):
             )
         if self._reader.cluster.is_replaced:
             raise Lost(
-                f"{self} cannot continue, because the cluster has been replaced, for example by a restore; call consume"
-                " again to resume from the stored position"
+                f"{self} cannot continue, because the cluster has been replaced, for example by a restore; call"
+                " consume() again to resume from the stored position"
             )
 
     def _end(self) -> None:

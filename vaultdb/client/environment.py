@@ -44,9 +44,7 @@ def nodes_or_default(
         )
     scheme = scheme_of(chosen)
     if scheme == "http" and cacert:
-        raise ConfigInvalid(
-            "invalid node address", [f"the CA file {cacert} is set, but http:// does not use TLS; use https://"]
-        )
+        raise ConfigInvalid("invalid node address", [f"http:// cannot be used with a CA file ({cacert}); use https://"])
     ca_file = cacert or os.environ.get(CACERT_VARIABLE) or None
     if scheme == "http" or (scheme == "" and ca_file is None):
         return addresses_of(chosen), None

@@ -134,7 +134,7 @@ class BaseFeed(Generic[V]):
             self._check()
             reason = f" ({self._failure})" if self._failure else ""
             raise Undecided(
-                f"the feed's pending writes were not confirmed within {timeout_s} s, but may still be applied{reason}"
+                f"the feed's pending writes were not confirmed within {timeout_s:g} s, but may still be applied{reason}"
             )
         return self._revision
 

@@ -131,7 +131,7 @@ class Lock(Lease):
         return Key(self.key).revision == self.token
 
     def __str__(self) -> str:
-        return f"{self.key} (token {self.token})"
+        return f"the lock {self.key!r} (fencing token {self.token})"
 
 
 def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:

@@ -295,7 +295,7 @@ class MirrorState(Generic[V]):
             if self._is_ended:
                 raise self.error or Lost(f"the mirror was closed before it reached revision {revision}")
             raise TooStale(
-                f"the mirror did not reach revision {revision} within {timeout_s} s; it is at revision {self.revision}"
+                f"the mirror did not reach revision {revision} within {timeout_s:g} s; it is still at {self.revision}"
             )
 
     def _wake_waiters(self) -> None:

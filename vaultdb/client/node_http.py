@@ -147,7 +147,8 @@ class NodeHttpClient(BaseNodeHttpClient):
                 response = Response(stream.status, names, stream.read(limits.MIB))
         except (OSError, http.client.HTTPException) as error:
             stream.close()
-            raise Unknown(f"{self.address} did not answer: {error}") from error
+            why = " in time" if isinstance(error, TimeoutError) else f": {getattr(error, 'strerror', None) or error}"
+            raise Unknown(f"{self.address} did not answer{why}") from error
         finally:
             self.close()  # the socket stays open until the stream is closed too
         if response.document() is None:

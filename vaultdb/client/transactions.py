@@ -66,7 +66,7 @@ class BaseTransaction(Generic[V]):
         """
         attempt = self._running()
         if not isinstance(consumer, BaseConsumer):
-            raise BadRequest(f"advance() expects a consumer from `client.consume`, not {type(consumer).__name__}")
+            raise BadRequest(f"advance() expects a consumer from client.consume(), not {type(consumer).__name__}")
         if attempt.position is not None:
             raise BadRequest(
                 "advance() can be called only once in a transaction; pass it the last entry that you processed"

@@ -112,8 +112,8 @@ class ClusterExpansion:
 def _obstacle(observed: view.ClusterView) -> str:
     """Return the reason why no node can be added now, or an empty string."""
     if len(observed.observation().clusters) > 1:
-        return "the nodes belong to different clusters (see `status`)"
-    return "" if observed.members else "no node reports a leader"
+        return "the nodes belong to different clusters; see `vaultdb status`"
+    return "" if observed.members else "no node reports a leader; see `vaultdb status`"
 
 
 def _public_key_field(node: NodeConfig) -> Document:
@@ -193,7 +193,5 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
         if state(observed) != before:
             deadline_ns = clock.deadline_after_ms(STALLED_MS)
         elif clock.ms_until(deadline_ns) <= 0:
-            cause = _obstacle(observed) or expansion.last_refusal or "see `members`"
-            raise Unavailable(
-                f"{name} is joining the cluster, but has made no progress for {STALLED_MS // 1000} s; {cause}"
-            )
+            cause = _obstacle(observed) or expansion.last_refusal or "see `vaultdb members`"
+            raise Unavailable(f"{name} has made no progress in joining the cluster for {STALLED_MS // 1000} s: {cause}")

@@ -208,8 +208,8 @@ class RequestExecutor:
                 # If any attempt had been executed, the session would exist. So none was, and no delayed one will be.
                 if budget.backoff_s() is None:
                     raise Unavailable(
-                        "the write was not applied, because the client's session ended and the call timed out; "
-                        "try again"
+                        "the write was not applied, because the call timed out before the client could replace its "
+                        "expired session; try again"
                     ) from error
             except BaseException as error:
                 if not isinstance(error, Rejected):

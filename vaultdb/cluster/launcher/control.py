@@ -111,7 +111,10 @@ def send_command(
         except ConnectionRefusedError as error:
             raise Unavailable("the launcher is no longer running; start the cluster with `vaultdb start`") from error
         except (OSError, ValueError) as error:
-            raise Unavailable(f"the launcher did not answer: {error}") from error
+            problem = f"cannot communicate with the launcher: {getattr(error, 'strerror', None) or error}"
+            if isinstance(error, TimeoutError):
+                problem = f"the launcher did not respond within {timeout_ms / 1000:g} s"
+            raise Unavailable(f"{problem}; check the state of the nodes with `vaultdb status`") from error
     if not answer.get("ok"):
         raise Unavailable(str(answer.get("text")))
     return str(answer.get("text"))
@@ -125,5 +128,5 @@ def _read_line(connection: socket.socket) -> bytes:
         if not part:
             raise ValueError("the connection was closed unexpectedly")
         if len(line) > _LINE_BYTES_MAX:
-            raise ValueError(f"the message is longer than {_LINE_BYTES_MAX} bytes")
+            raise ValueError(f"its message exceeds the limit of {_LINE_BYTES_MAX} bytes")
     return line
