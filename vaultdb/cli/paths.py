@@ -19,7 +19,7 @@ class LocalPath(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if isinstance(value, str) and _REMOTE.match(value):
             if value.startswith(("redis://", "rediss://")) and ctx is not None and ctx.command.name == "import":
-                raise click.UsageError("To import the keys of a Redis server, use the command import-redis.", ctx)
+                raise click.UsageError("To import the keys of a Redis server, use `vaultdb import-redis`.", ctx)
             self.fail(
                 "URLs and remote paths are not supported. Use a local path, and transfer the files with another tool."
                 " If this is a local path, put ./ before it.",

@@ -95,7 +95,9 @@ _NEED_LINUX = ("start", "stop", "restart", "kill", "demo", "doctor", "node", "mo
 
 def _check_system(command: str) -> None:
     if command in _NEED_LINUX and sys.platform != "linux":
-        raise click.ClickException(f"`{command}` needs Linux; use the container (docs/operating/containers.md) or WSL.")
+        raise click.ClickException(
+            f"`vaultdb {command}` needs Linux; use WSL or the container image (see docs/operating/containers.md)."
+        )
 
 
 class LazyGroup(ErrorReportingGroup):

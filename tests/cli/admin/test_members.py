@@ -108,7 +108,7 @@ def test_versions_and_upgrade_blockers_are_shown(run: Run, members: FakeMembers)
 
 
 def test_newer_formats_are_switched_on(run: Run, members: FakeMembers) -> None:
-    assert "`cluster upgrade` switches to them" in run("cluster", "version").stdout
+    assert "`vaultdb cluster upgrade` switches to them" in run("cluster", "version").stdout
     members.failure = ChangeRefused("node1 is not heard")
     refused = run("cluster", "upgrade")
     assert (refused.exit_code, refused.stderr) == (1, "Error: node1 is not heard\n")

@@ -60,7 +60,7 @@ def parse_operation(fields: dict[str, Any]) -> Op:
         raise BadRequest(f"ttl_ms is {fields['ttl_ms']}; it must be at least 1")
     if verb == "put":
         if "ttl_ms" in fields and "lease" in fields:
-            raise BadRequest("ttl_ms and lease cannot be combined; specify only one of them")
+            raise BadRequest('"ttl_ms" and "lease" cannot be combined; specify only one of them')
         lease = parse_lease(fields["lease"]) if "lease" in fields else 0
         return commands.op_put(key, value_of(fields), ttl_ms=fields.get("ttl_ms", 0), lease=lease)
     if verb == "increment":

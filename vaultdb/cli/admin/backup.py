@@ -125,7 +125,7 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
     except CorruptData as error:
         backup.discard(directory, captured.manifest, keep_directory=existed)
         raise CorruptData(
-            f"the backup was deleted, because the data in {source} failed verification ({error})"
+            f"the data in {source} failed verification, so the backup was deleted. Cause: {error}"
         ) from error
     target.finish(captured.manifest, keys, started_ns)
     click.echo(
@@ -169,8 +169,8 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
             backup.discard(directory, manifest, keep_directory=existed)
         source_name = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
         raise CorruptData(
-            f"{source_name} has damaged data, so the backup was deleted ({error}). Use --node to back up another"
-            f" node, and then rebuild {source_name}"
+            f"{source_name} has damaged data, so the backup was deleted. Use --node to back up another node, then"
+            f" run `vaultdb rebuild {source_name}` on {source_name}'s machine. Cause: {error}"
         ) from error
     target.finish(manifest, keys, started_ns)
     return manifest.index

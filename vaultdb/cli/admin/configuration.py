@@ -49,7 +49,7 @@ def write_config(setting: Setting, path: Path | None, hosts: str | None, secure:
             click.echo(f"Clients need {path.parent / 'keys/ca.crt'} (--cacert, or the variable VAULTDB_CACERT).")
             click.echo(
                 f"They also need a token. The root token is in {path.parent / 'keys/token'}; create others with"
-                " `token create`."
+                " `vaultdb token create`."
             )
         click.echo(f"To start the cluster: {program()} start{option}")
         return

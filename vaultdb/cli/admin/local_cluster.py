@@ -101,8 +101,8 @@ def announce(configuration: Config, serves: bool, hint: str) -> None:
     if not serves:
         found = health.report_of(view.probe_cluster(configuration), Observer.for_this_process("this command"))
         no_leader = (
-            f"No leader was elected within {START_DEADLINE_MS // 1000} s. The nodes are still trying; see `status`"
-            " and `logs`."
+            f"No leader was elected within {START_DEADLINE_MS // 1000} s. The nodes are still trying; for details,"
+            " run `vaultdb status` and `vaultdb logs`."
         )
         echo_if_possible("\n".join(found.format(found.faults)) or no_leader)
     echo_if_possible(hint)
@@ -201,7 +201,7 @@ def stop_cluster(cluster: record.RunningCluster) -> None:
     for node in nodes:
         if holder := lock_holder(node.lock_path):
             raise Unavailable(
-                f"{node.data_dir} is still in use by {holder}. The node may have just been started; run `stop` again"
+                f"{node.data_dir} is still in use by {holder}, which may have just started; run `vaultdb stop` again"
             )
 
 
@@ -251,7 +251,10 @@ def restart(options: ClusterOptions, name: str) -> None:
         raise Unavailable(f"cannot restart {node.name}. {hint}")
     warn = partial(click.echo, err=True)
     if cluster.is_outdated:
-        warn("An earlier release started the cluster, so the node keeps its configuration until `stop` and `start`.")
+        warn(
+            "An earlier release started the cluster, so the node keeps its configuration until you run"
+            " `vaultdb stop` and `vaultdb start`."
+        )
     settings = config_reload.settings_of_command(options.config_path, options.overrides)
     click.echo(f"{node.name} is serving as {node_control.restart(configuration, node, settings, warn)}.")
 

@@ -108,7 +108,9 @@ def show_version(options: ClusterOptions, as_json: bool) -> None:
     for obstacle in document["obstacles"]:
         click.echo(f"Cannot switch to newer formats yet: {obstacle}.")
     if document["newest"] != document["in_use"] and not document["obstacles"]:
-        click.echo("All members support newer formats. `cluster upgrade` switches to them; this cannot be undone.")
+        click.echo(
+            "All members support newer formats. `vaultdb cluster upgrade` switches to them; this cannot be undone."
+        )
 
 
 @cluster_tools.command("upgrade")

@@ -48,8 +48,8 @@ class MonitorAdmin(ClusterAdmin):
             answer = self._request(host, port, method, _PATH, body)
         except NotReached as error:
             raise Unavailable(
-                f"the monitor is not responding ({error}). Check that it is running, and that monitor.host and"
-                " monitor.port are correct"
+                "the monitor is not responding. Check that it is running, and that monitor.host and"
+                f" monitor.port are correct. Cause: {error}"
             ) from error
         if answer.get("cluster") != self._config.cluster.name:
             raise Unavailable(

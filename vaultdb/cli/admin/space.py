@@ -112,7 +112,7 @@ def compact(options: ClusterOptions, names: Sequence[str]) -> None:
             click.echo(f"failed: {_TOO_OLD if isinstance(error, NotFound) else error}")
             failed.append(str(member["name"]))
     if failed:
-        raise Unavailable(f"compaction did not finish on {', '.join(failed)}, so purged values may remain there")
+        raise Unavailable(f"compaction did not finish on {', '.join(failed)}, so purged values may still be on disk")
 
 
 def _compact_node(node: ClusterAdmin) -> str:

@@ -244,9 +244,7 @@ def _revert_in_steps(client: Client[bytes], steps: list[RevertPreview[bytes]]) -
                 done += len(step.differences)
                 advance(len(step.differences))
     except PreconditionFailed as error:
-        raise PreconditionFailed(
-            "a key was modified while the revert was in progress, so the revert was stopped", 0
-        ) from error
+        raise PreconditionFailed("the revert stopped, because one of its keys changed after the preview", 0) from error
     finally:
         if done < total:
             click.echo(f"Stopped after {done} of {total} keys. Run the command again for the rest.", err=True)

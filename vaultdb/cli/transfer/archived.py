@@ -50,8 +50,8 @@ def exported(
         except (Unavailable, ConfigInvalid) as error:
             if running := _running_node(options, nodes, cacert):
                 raise Unavailable(
-                    f"cannot get the list of purged keys from {running} ({error}). Check your token, or stop the"
-                    " nodes and try again. With the nodes stopped, only the purges recorded in the archive are applied"
+                    f"cannot ask {running} which purged values to leave out of the export. Check the node and your"
+                    f" token, or stop the cluster to apply only the purges recorded in the archive. Cause: {error}"
                 ) from error
             _warn(f"the cluster cannot be reached, so only the purges recorded in the archive are applied: {error}")
         keys = resources.enter_context(archived_keys(archive, timeline, moment, prefix, store, _warn))

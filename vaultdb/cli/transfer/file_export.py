@@ -43,7 +43,7 @@ def run(
 ) -> None:  # fmt: skip
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
     if is_stream and kind == "directory":
-        raise click.UsageError("--format directory requires a directory path, and cannot write to a stream.")
+        raise click.UsageError("--format directory cannot write to a stream or a device; specify a directory.")
     report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
     with (
         common.json_report_on_error(report, as_json=as_json, err=is_stream),

@@ -89,7 +89,7 @@ def _write(
                 f"{interrupted}. It is too old to resume safely. Use --restart to import all rows again, which"
                 " overwrites any newer values"
             )
-        raise UnreadableFile(f"{interrupted}: continue with --resume, or start from the beginning with --restart")
+        raise UnreadableFile(f"{interrupted}. Use --resume to continue it, or --restart to import all rows again")
     if resume and before is None:
         raise UnreadableFile(
             "there is no earlier import of these rows into this cluster; omit --resume to start a new import"

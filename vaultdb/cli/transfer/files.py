@@ -28,7 +28,7 @@ def _delimiter(_context: click.Context, _parameter: click.Parameter, value: str 
 def _names(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, ...]:
     names = () if value is None else tuple(name.strip() for name in value.split(","))
     if "" in names or len(set(names)) < len(names):
-        raise click.BadParameter(f"The column list {value!r} has an empty or repeated name.")
+        raise click.BadParameter(f"{value!r} contains an empty or duplicate column name.")
     return names
 
 

@@ -51,7 +51,7 @@ class ScanCursors:
     def find(self, number: int) -> bytes:
         """Return the key at which a cursor continues. Raises CommandError if the cursor is unknown."""
         if (key := self._next_keys.get(number)) is None:
-            raise CommandError("ERR this cursor has expired or comes from another node; start again with 0")
+            raise CommandError("ERR this cursor has expired or comes from another node; restart the scan with cursor 0")
         return key
 
 
@@ -140,7 +140,7 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
             result = await write(node, commands.delete_range(b"", b""))
         except Rejected as refusal:
             if has_begun:
-                raise Unknown(f"only some of the keys were deleted: {refusal}") from refusal
+                raise Unknown(f"only some keys were deleted; flush again to finish. Cause: {refusal}") from refusal
             raise
         session.revision = max(session.revision, result.revision)
         has_more, has_begun = result.body, True

@@ -144,7 +144,7 @@ class _ForkServer:
                 socket.send_fds(self._control, [bytes([slot])], [theirs.fileno()])
             received = await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX)
             if not received:
-                raise ConnectionError("the Lua process exited unexpectedly; see the node's log for details")
+                raise ConnectionError("it exited unexpectedly; see the node's log for details")
         except BaseException:
             ours.close()
             self.close()

@@ -43,7 +43,8 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
                 return None
             if idempotency_key.session and writes_keys:
                 raise BadRequest(
-                    f"VAULT.ONCE cannot run this {inner.name.upper()} command; use VAULT.IDEMPOTENT instead"
+                    "VAULT.ONCE does not support scripts or commands that read before they write;"
+                    f" use VAULT.IDEMPOTENT instead for this {inner.name.upper()} command"
                 )
             raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once")
 

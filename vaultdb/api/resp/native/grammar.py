@@ -52,7 +52,7 @@ class ArgumentReader:
         count = integer(what, self.take(what))
         left = len(self._words) - self._next
         if not 1 <= count <= left:
-            raise BadRequest(f"{what} is {count}; it must be between 1 and the number of remaining arguments ({left})")
+            raise BadRequest(f"{what} is {count}; it must be from 1 to the number of arguments after it ({left})")
         self._next += count
         return self._words[self._next - count : self._next]
 

@@ -80,7 +80,7 @@ def _values_reply(values: ReadValues) -> Reply:
 def _limit(name: str, text: bytes) -> int:
     limit = grammar.integer(name, text)
     if not 1 <= limit <= PAGE_KEYS_MAX:
-        raise BadRequest(f"{name} must be a number from 1 to {PAGE_KEYS_MAX}")
+        raise BadRequest(f"{name} is {limit}; it must be a number from 1 to {PAGE_KEYS_MAX}")
     return limit
 
 
