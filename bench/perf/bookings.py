@@ -27,7 +27,7 @@ from bench.harness import tables
 from bench.harness.cluster import ROOT, LocalCluster, checkout
 from vaultdb import Client
 
-COLUMNS = ("workload", "per second", "0.2.0 client", "ratio", "slowest call (ms)", "errors")
+COLUMNS = ("workload", "per second", "slowest call (ms)", "errors")
 RATIO_MIN = 0.8
 _EARLIER = "3e3d948"
 
@@ -89,14 +89,14 @@ def summarize(name: str, current: Sequence[Round], earlier: Sequence[Round]) -> 
     """Return the row of a workload, and the reasons why it has failed."""
     rate = statistics.median(one.per_second for one in current)
     errors = [error for one in current for error in one.errors]
-    faults, comparison = errors[:3], ("", "")
+    faults = errors[:3]
     if earlier:
         earlier_rate = statistics.median(one.per_second for one in earlier)
-        comparison = f"{earlier_rate:,.0f}", f"{rate / earlier_rate:.2f}"
+        print(f"{name}: {rate / earlier_rate:.2f} times the {earlier_rate:,.0f} per second of the 0.2.0 client")
         if rate < RATIO_MIN * earlier_rate:
             faults.append(f"the rate is less than {RATIO_MIN} times that of the 0.2.0 client")
     slowest_ms = 1000 * max(one.slowest_s for one in current)
-    row = name, f"{rate:,.0f}", *comparison, f"{slowest_ms:,.0f}", str(len(errors))
+    row = name, f"{rate:,.0f}", f"{slowest_ms:,.0f}", str(len(errors))
     return row, [f"{name}: {fault}" for fault in faults]
 
 
