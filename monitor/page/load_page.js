@@ -103,6 +103,6 @@ export class LoadPage {
     this.#prefixes.update(top(load.prefixes, KEYS_MAX), ifKnown("There are no hot prefixes that you may read."));
     this.#slow.update(load.slow.slice(0, SLOW_MAX), ifKnown("There are no slow requests."));
     this.#limits.update(load.limits, ifKnown("No token has a limit. Set one with `vaultdb token limit NAME --writes 100`."));
-    text(this.#hidden, load.hidden_keys ? `Hot keys that you may not read: ${load.hidden_keys}.` : "");
+    text(this.#hidden, load.hidden_keys ? `Hot keys that your token cannot read: ${load.hidden_keys}.` : "");
   }
 }

@@ -198,7 +198,7 @@ class ClusterAdmin:
             raise NotReached(str(error)) from error
         if stream.length is None:
             stream.close()
-            raise NotReached(f"{node.address} sent a backup without a Content-Length header; is it behind a proxy?")
+            raise NotReached(f"{node.address} sent a backup without a Content-Length header; bypass any proxy")
         return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:

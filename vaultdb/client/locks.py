@@ -72,7 +72,7 @@ class Lease:
     def check(self) -> None:
         """Raises Lost if the lease is no longer held."""
         if not self.is_held:
-            raise Lost(f"{self} is no longer held")
+            raise Lost(f"the lock {self} is no longer held")
 
     def __str__(self) -> str:
         return f"the lease {self.id}"
@@ -131,7 +131,7 @@ class Lock(Lease):
         return Key(self.key).revision == self.token
 
     def __str__(self) -> str:
-        return f"the lock {self.key!r} (fencing token {self.token})"
+        return f"{self.key} (token {self.token})"
 
 
 def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:

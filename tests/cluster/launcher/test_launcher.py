@@ -154,7 +154,9 @@ def test_a_second_start_is_refused(cluster: LaunchedCluster) -> None:
     second = cluster.command("start")
     assert second.returncode == 1
     *_, advice = second.stderr.partition(f"Error: {cluster.data.resolve()} is in use by pid {launcher.pid}: ")
-    assert advice == "the cluster is already running; use `status` to inspect it, or `stop` to stop it\n"
+    assert (
+        advice == "the cluster is already running; use `vaultdb status` to inspect it, or `vaultdb stop` to stop it\n"
+    )
     assert cluster.status()["serves"]
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
 
@@ -207,7 +209,7 @@ def test_ports_in_use_are_all_reported_and_nothing_starts(cluster: LaunchedClust
     assert started.returncode == 1
     taken = [f"127.0.0.1:{cluster.ports[0]} (node0 http)", f"127.0.0.1:{cluster.ports[7]} (node2 peer)"]
     me = f"{psutil.Process().name()} (pid {os.getpid()})"
-    message = ", ".join(f"{address}: Address already in use by {me}" for address in taken)
+    message = f"{', '.join(taken)}: Address already in use by {me}"
     assert started.stderr == f"Error: cannot listen on {message}\n"
     assert not cluster.data.exists()
     assert not cluster.events
@@ -240,7 +242,7 @@ def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: Launche
         messages.append(line)
         if "Ctrl-C stops" in line:
             break
-    assert "it stays down until you run `rebuild node1`" in "".join(messages)
+    assert "it stays down until you run `vaultdb rebuild node1`" in "".join(messages)
     output = cluster.command("status").stdout
     assert "record 17 of node1 is damaged" in output
     assert cluster.finish(started, signal.SIGTERM)[0] == 0
@@ -364,7 +366,7 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
     assert len(cluster.starts("node2", "consensus")) == 2
     code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "node2 was killed by SIGKILL; it stays down until you run `restart node2`" in output
+    assert "node2 was killed by SIGKILL; it stays down until you run `vaultdb restart node2`" in output
     assert "node2 was restarted" in output
     assert not cluster.live_processes()
 

@@ -120,7 +120,7 @@ def _parts(document: _Document, rows: int) -> Iterator[RenderableType]:
         cells = [[row[name], row["reads_per_s"], row["writes_per_s"]] for row in document[field][:rows]]
         yield from _table([f"{name} (sampled)", "reads", "writes"], cells)
     if document["hidden_keys"]:
-        yield _text("Some busy keys are not shown, because your token may not read them.")
+        yield _text("Some busy keys are not shown, because your token cannot read them.")
     yield from _table(["slow request", "client", "node", "time", "status", "ms"], map(_slow, document["slow"][:rows]))
 
 

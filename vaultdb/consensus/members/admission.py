@@ -131,8 +131,8 @@ class Admission:
             level="error",
         )
         self._foreign_condition = LoggedCondition(
-            "a peer has the same cluster name but a different cluster ID; check the configuration",
-            "no longer receiving messages with a mismatched cluster ID",
+            "a peer has the same cluster name but a different cluster id; check the configuration",
+            "no longer receiving messages with a mismatched cluster id",
             level="error",
         )
         self._exclusion_condition = LoggedCondition(

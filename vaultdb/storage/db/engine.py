@@ -59,7 +59,6 @@ _EVERYTHING_END = b"\xff"
 _NO_LIMIT = 1 << 62
 _UNREADABLE = re.compile(r"While (pread|reading).*: Input/output error", re.DOTALL)
 """Matches RocksDB's error message for an unreadable disk sector."""
-_REPEATED_REASON = re.compile(r"(?<=IO error: )([^:]+): (?=.*: \1$)")
 _CANCELLED = "Shutdown in progress"
 """The error of closing after `cancel_background_work`, which has already flushed. The database is closed anyway."""
 _MODE_FILE = "rocksdict-config.json"
@@ -125,8 +124,7 @@ class Engine:
         except (BrokenInvariant, IoFailed) as error:
             # Every release uses compatible options, so a database that does not match them has been damaged.
             if isinstance(error, BrokenInvariant) or "No such file" in str(error):
-                reason = _REPEATED_REASON.sub("", str(error.__cause__ or error))
-                raise CorruptData(f"the database {path} cannot be opened: {reason}") from error
+                raise CorruptData(f"the database {path} cannot be opened: {error.__cause__ or error}") from error
             raise
         self._iterators = IteratorSource(self._db)
         self._write_options = rocksdict.WriteOptions()
@@ -563,13 +561,13 @@ class _ErrorTranslator:
     ) -> None:
         if kind is not Exception and not isinstance(error, (OSError, rocksdict.DbClosedError)):
             return
-        text = _REPEATED_REASON.sub("", str(error))
+        text = str(error)
         if "Corruption" in text:
             raise CorruptData(f"the database {self.path} is damaged: {text}") from error
         if _UNREADABLE.search(text):
             raise CorruptData(f"the database {self.path} cannot be read: {text}") from error
         if "IO error" in text or "No space left" in text or "(os error " in text or isinstance(error, OSError):
-            raise IoFailed(f"cannot read or write the database {self.path}: {text}") from error
+            raise IoFailed(f"an I/O operation on the database {self.path} failed: {text}") from error
         raise BrokenInvariant(f"RocksDB returned an unexpected error for the database {self.path}: {text}") from error
 
 
