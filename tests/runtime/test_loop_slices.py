@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -77,3 +79,18 @@ def test_work_advances_even_if_every_slice_expires_at_once(
         await task
 
     run(main())
+
+
+def test_cancelled_work_is_freed_without_the_garbage_collector(work: Work, run: Run) -> None:
+    async def main() -> None:
+        task = weakref.ref(asyncio.create_task(take_steps(work, "a", 100)))
+        await asyncio.sleep(0)
+        assert task().cancel()
+        await steps_by_iteration(work)
+        assert task() is None
+
+    gc.disable()
+    try:
+        run(main())
+    finally:
+        gc.enable()

@@ -129,9 +129,13 @@ class Wakeup(asyncio.Future[None]):
 async def checkpoint(name: str) -> None:
     """Wait for another slice if this one has expired."""
     while not has_time():
-        wakeup = Wakeup()
-        defer(name, wakeup.resume)
-        await wakeup
+        await _next_slice(name)  # In a local variable, the future would form a reference cycle with a cancelled task.
+
+
+def _next_slice(name: str) -> Wakeup:
+    wakeup = Wakeup()
+    defer(name, wakeup.resume)
+    return wakeup
 
 
 async def steps(name: str, items: list[T]) -> AsyncIterator[list[T]]:

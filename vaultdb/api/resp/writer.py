@@ -152,3 +152,4 @@ class ConnectionWatches:
                 del self._watches[id_]
             self._writer.abandon_push(stream)
             stream.close()
+            del watch  # A cancelled task keeps this frame, which would form a reference cycle.

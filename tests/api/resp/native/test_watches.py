@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from typing import Any, cast
 
 import hiredis
@@ -257,4 +259,28 @@ async def test_authors_are_included_only_on_request(node: RangeNode) -> None:
         [None, None, b"a", b"1"],
     ]
     assert events_for(b"without") == [row[2:] for row in events_for(b"with")]
+    await end(client)
+
+
+@with_range_node
+async def test_a_cancelled_watch_is_freed_without_the_garbage_collector(node: RangeNode) -> None:
+    client = Reader(node)
+    await client.ask("VAULT.WATCH", "w")
+    [task] = [weakref.ref(one) for one in asyncio.all_tasks() if one.get_coro().__name__ == "_push"]
+    gc.disable()
+    try:
+        assert await client.ask("VAULT.UNWATCH", "w") == 1
+        await settle()
+        assert task() is None
+    finally:
+        gc.enable()
+    await end(client)
+
+
+@with_range_node
+async def test_a_watch_can_end_in_the_pipeline_that_starts_it(node: RangeNode) -> None:
+    client = Reader(node)
+    client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("VAULT.UNWATCH", "w"))
+    await until(lambda: client.answers[1:] == [0, 1])
+    assert len(node.gateway.watches) == 0
     await end(client)
