@@ -113,7 +113,7 @@ def test_an_undecided_commit_has_its_effect_once(memory: MemoryNode, vault: Clie
         with pytest.raises(errors.Undecided):
             consumer.commit(then=Key("sum").increment())
         for call in (consumer.poll, consumer.commit):
-            with pytest.raises(errors.Lost, match="not known"):
+            with pytest.raises(errors.Lost, match="is unknown"):
                 call()
     with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
         consumer.commit(then=Key("sum").increment(len(consumer.poll())))

@@ -153,7 +153,7 @@ def test_add_names_a_token_that_is_invalid_or_too_weak(tmp_path: Path, monkeypat
     with pytest.raises(Forbidden):
         add_node(config, "node1", cluster, print)
     leader = replace(leader, answer=None, error=NoAnswer("it was revoked", status=401))
-    with pytest.raises(Unavailable, match="node0 rejected the token: it was revoked"):
+    with pytest.raises(Unavailable, match=r"node0 denied access \(it was revoked"):
         add_node(config, "node1", cluster, print)
 
 

@@ -89,7 +89,7 @@ def test_nothing_is_overwritten_unless_requested(tmp_path: Path) -> None:
     exporter.check_target(target, is_directory=False, is_forced=True)
     with pytest.raises(UnreadableFile, match=r"the directory .* does not exist"):
         exporter.check_target(tmp_path / "none" / "x.csv", is_directory=False, is_forced=False)
-    with pytest.raises(UnreadableFile, match="new or an empty directory"):
+    with pytest.raises(UnreadableFile, match="is not an empty directory"):
         exporter.check_target(tmp_path, is_directory=True, is_forced=True)
 
 

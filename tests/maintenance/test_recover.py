@@ -174,7 +174,7 @@ def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> N
     assert recover(config, config.node(4).data_dir).exit_code == 0
     [old] = config.data_path.glob("node3.old-*")
     refused = recover(config, old, "--yes")
-    assert f"{config.node(4).data_dir} belongs to another cluster with the same name" in refused.output
+    assert f"{config.node(4).data_dir} has a different cluster id" in refused.output
     assert not config.node(3).data_dir.exists()
 
 
@@ -291,7 +291,7 @@ def test_a_cluster_that_works_is_not_recovered(
     running.status["consensus"]["membership"]["cluster_id"] = "cd" * 16
     with monkeypatch.context() as remote:
         remote.setattr(discovery, "may_run_elsewhere", lambda _config: True)
-        assert "node4 is running in another cluster with the same name" in refusal(config)
+        assert "node4 is running in a new cluster" in refusal(config)
     assert recover(config, config.node(3).data_dir).exit_code == 0, "an unrelated local cluster has these ports"
 
 
@@ -300,7 +300,7 @@ def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, r
     """Planted bug: a node without a status is treated as lost."""
     running.problem = status, {"detail": "not with this token"}
     assert "running node node4 has newer data than the node being recovered: not with this token" in refusal(config)
-    assert "there is no node 'node9' to ignore" in refusal(config, "--ignore", "node9")
+    assert "unknown node 'node9' in --ignore" in refusal(config, "--ignore", "node9")
     assert recover(config, config.node(3).data_dir, "--ignore", "node4").exit_code == 0
 
 

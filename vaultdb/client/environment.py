@@ -40,7 +40,7 @@ def nodes_or_default(
         isinstance(chosen, Sequence) and all(isinstance(one, str) for one in chosen)
     ):
         raise ConfigInvalid(
-            "invalid node address", [f'expected "host:port,host:port" or a list of addresses, not {chosen!r}']
+            "invalid node address", [f'expected a "host:port" string or a list of such strings, not {chosen!r}']
         )
     scheme = scheme_of(chosen)
     if scheme == "http" and cacert:

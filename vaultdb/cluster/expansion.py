@@ -136,8 +136,8 @@ def _check_token(members: list[view.ProbedNode]) -> None:
     refusing = [node for node in members if node.observation.rejects_token]
     if refusing and not any(node.answer for node in members):
         raise Unavailable(
-            f"{refusing[0].node.name} rejected the token: {refusing[0].error}. Use a token with the rights `members`"
-            " and `metrics`. If the cluster was recovered or restored, use the root token to create a new token"
+            f"{refusing[0].node.name} denied access ({refusing[0].error}). Use the root token, or create one with the"
+            ' "members" and "metrics" rights; after a recovery or restore, older tokens may be invalid'
         )
 
 

@@ -70,8 +70,8 @@ def check_no_user_keys(client: Client[bytes]) -> None:
         elif (key in prices or key.startswith(LATEST_PREFIX)) and (key, value) not in earlier_quotes:
             raise Conflict(
                 f"cannot run the demo: this cluster already has keys under {PREFIX} or {LATEST_PREFIX}, such as"
-                f" {shown(key)}, which the demo could overwrite. Stop the cluster first, and the demo will start a"
-                " temporary one"
+                f" {shown(key)}, which the demo could overwrite. To use a temporary cluster instead, run the demo"
+                " while this one is stopped"
             )
 
 

@@ -103,7 +103,7 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
     if is_directory and not disks.is_empty_or_missing(target):
         if target.is_dir():
             directory.check_complete(target)
-        raise UnreadableFile("the destination already exists; export to a new or an empty directory")
+        raise UnreadableFile("the destination already exists, and is not an empty directory; choose another")
     if not is_directory and target.is_dir():
         raise UnreadableFile("the destination is a directory; specify a file name, or use --format directory")
     if not is_directory and target.exists() and not is_forced:

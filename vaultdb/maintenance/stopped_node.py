@@ -78,7 +78,7 @@ def most_up_to_date(config: Config, warn: Callable[[str], None]) -> NodeConfig:
     if not found:
         message = f"no node has readable data in {config.data_path}; use --node to back up a running node."
         raise Unavailable(" ".join([message, *faults]))
-    check_one_cluster(found, "choose one with --node")
+    check_one_cluster(found, "choose a node with --node")
     for fault in faults:
         warn(f"{fault} It may have later writes.")
     return max(found, key=lambda one: one.end.position).node

@@ -76,7 +76,7 @@ def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> It
                 yield probed
     names = [address.name for address in addresses.values()]
     if unknown := [name for name in ignored if name not in names]:
-        raise Unavailable(f"there is no node {unknown[0]!r} to ignore; the nodes are {', '.join(names)}")
+        raise Unavailable(f"unknown node {unknown[0]!r} in --ignore; the nodes are {', '.join(names)}")
 
 
 def _is_unrelated(probed: ProbedNode, mine: LogEnd) -> bool:
@@ -106,9 +106,9 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
                 " node, use `vaultdb rebuild`"
             )
         raise Unavailable(
-            f"cannot recover, because {name} is running in another cluster with the same name, probably after an"
-            " earlier recovery or restore. To join that cluster, move the local node's data directory aside, and add"
-            " the node as a new member. If that cluster lacks data that you need, stop all its nodes and try again"
+            f"this cluster appears to have been recovered or restored already: {name} is running in a new cluster."
+            " If the new cluster has the data that you need, move this node's data directory aside, and add the node"
+            " as a new member. Otherwise, stop all nodes of the new cluster and try again"
         )
     if "last_term" not in consensus:
         raise _cannot_compare(probed, "its release is too old to report where its log ends", retry="Upgrade it")
@@ -147,8 +147,8 @@ def _check_one_cluster(mine: LogEnd, others: Sequence[Survivor]) -> None:
     for other in others:
         if other.end.cluster_id != mine.cluster_id:
             raise Unavailable(
-                f"{other.name} belongs to another cluster with the same name, which may have been recovered earlier."
-                " Start that cluster, or move the data that you do not need out of the way"
+                f"{other.name} has a different cluster id, probably from an earlier recovery. To keep its data, start"
+                " that node instead of recovering; otherwise, move the directory aside and try again"
             )
 
 

@@ -137,9 +137,8 @@ def checked(membership: Membership) -> Membership:
     if both := {*learners} & {*voters, *outgoing}:
         raise ChangeRefused(f"node {min(both)} cannot be both a voter and a learner")
     if invalid := {*learners_next} - ({*outgoing} - {*voters}):
-        raise ChangeRefused(
-            f"cannot demote node {min(invalid)}: it must be a voter before the change, but not after it"
-        )
+        reason = "the new membership still lists it as a voter" if min(invalid) in voters else "it is not a voter"
+        raise ChangeRefused(f"cannot demote node {min(invalid)}: {reason}")
     if auto_leave and not outgoing:
         raise ChangeRefused("the membership record is invalid: it refers to a change that is not in progress")
     return membership

@@ -90,7 +90,7 @@ def test_requests_become_operations(
         (body(NEW | {"host": "\ud800"}), 'the field "host" must'),
         (body({name: value for name, value in NEW.items() if name != "host"}), 'the field "host" is missing'),
         (body(NEW | {"port": 1}), 'the field "port" is unknown'),
-        (body({"changes": []}), 'the field "changes" must be an array of at least one change'),
+        (body({"changes": []}), 'the field "changes" must be a non-empty array'),
         (body({"changes": {}}), 'the field "changes" is an object; it must be an array'),
         (body({"changes": [NEW], "id": 1}), 'the field "id" is unknown; valid fields: changes'),
         (body({"changes": [1]}), "changes[0] is a number; it must be a JSON object"),

@@ -102,7 +102,7 @@ def test_an_export_does_not_ignore_a_running_node_that_gives_no_answer(
         done = run(
             "export", "-", "--archive", archived_vault.archive, "--nodes", f"127.0.0.1:{server.getsockname()[1]}"
         )
-    assert (done.exit_code, done.stdout, "stop the nodes" in done.stderr) == (1, "", True)
+    assert (done.exit_code, done.stdout, "stop the cluster" in done.stderr) == (1, "", True)
 
 
 def test_a_clock_step_does_not_hide_the_purge_of_a_restored_cluster(archived_vault: ArchivedVault) -> None:

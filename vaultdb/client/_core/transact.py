@@ -213,7 +213,7 @@ class TransactCall:
         for lock in attempt.locks:
             found: Any = (yield from self._executor.read(Get(lock.key), self._left_s())).result
             if found.revision != lock.token:
-                raise Lost(f"the lock {lock} is no longer held; nothing was written")
+                raise Lost(f"the lock {lock.key!r} is no longer held; nothing was written")
 
     def _request_timeout_s(self) -> float:
         """Return the time that is left, rounded down, because only requests with equal timeouts are batched."""

@@ -36,7 +36,7 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
         advice = "`vaultdb config init --secure` creates a complete configuration"
         raise ConfigInvalid(
             "cannot create certificates and keys",
-            [f"check that cert_file, key_file, ca_file and peers_file are all set in [security]; {advice}"],
+            [f"[security] must set cert_file, key_file, ca_file and peers_file; {advice}"],
         )
     nodes = {node.name: node.host for node in config.nodes}
     if host is not None:

@@ -73,7 +73,7 @@ def parse_changes(body: bytes) -> list[Fields]:
         return [_parse_change(members)]
     changes: list[Fields] = json_body.validate_body(MemberChanges, members, CHANGES_MAX)["changes"]
     if not changes:
-        raise BadRequest('the field "changes" must be an array of at least one change')
+        raise BadRequest('the field "changes" must be a non-empty array')
     return changes
 
 

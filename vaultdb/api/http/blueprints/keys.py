@@ -65,7 +65,7 @@ async def get_key(
     if not query.is_historical:
         return reads.read_response(key, query.level, headers, await current_node.read(key, level=query.level))
     if headers.if_match:
-        raise BadRequest("If-Match cannot be combined with revision= or at=")
+        raise BadRequest('If-Match cannot be combined with the parameter "revision" or "at"')
     cancel_on_disconnect()
     revision, time_ms = query.moment("revision", "at")
     spec = HistorySpec(ipc.VALUE, Range.of_key(key), revision, level=query.level, time_ms=time_ms)

@@ -46,7 +46,7 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
                     "VAULT.ONCE does not support scripts or commands that read before they write;"
                     f" use VAULT.IDEMPOTENT instead for this {inner.name.upper()} command"
                 )
-            raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once")
+            raise BadRequest(f"exactly-once execution is not supported for {inner.name.upper()}; send it directly")
 
         async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
             """Execute a wrapped command that is not a single command of the state machine: a batch, or a write that
