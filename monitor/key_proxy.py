@@ -168,8 +168,10 @@ def _client(collector: Collector, node: TrackedNode, timeout_ms: int) -> StatusC
 def _parameters(query: bytes, count_max: int) -> list[tuple[str, str]]:
     try:
         return parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=count_max, errors="strict")
+    except UnicodeError as error:
+        raise BadRequest("the query string is not valid UTF-8") from error
     except ValueError as error:
-        raise BadRequest(f"the query string must be valid UTF-8 and have at most {count_max} parameters") from error
+        raise BadRequest(f"the query string has more than {count_max} parameters") from error
 
 
 def _last_numbers_request(query: bytes) -> bytes:
@@ -177,8 +179,10 @@ def _last_numbers_request(query: bytes) -> bytes:
     sequence of numbered entries under a key prefix). Raises BadRequest.
     """
     pairs = _parameters(query, limits.TAPES_MAX)
-    if {name for name, _ in pairs} != {"prefix"}:
-        raise BadRequest("the parameter `prefix` is required, and no other parameter is allowed")
+    if unknown := [name for name, _ in pairs if name != "prefix"]:
+        raise BadRequest(f'unknown parameter {unknown[0][:40]!r}; only "prefix" is allowed')
+    if not pairs:
+        raise BadRequest('the parameter "prefix" is missing')
     return json.dumps({"then": [{"last": prefix} for _, prefix in pairs]}).encode()
 
 
@@ -187,7 +191,8 @@ def _target_of(query: bytes) -> str:
     pairs = _parameters(query, 8)
     keys = [value for name, value in pairs if name == "key"]
     if len(keys) != 1 or not keys[0]:
-        raise BadRequest("the parameter `key` must be given exactly once, and must not be empty")
+        problem = "repeated" if len(keys) > 1 else "empty" if keys else "missing"
+        raise BadRequest(f'the parameter "key" is {problem}')
     return f"/key/{quote(keys[0], safe='')}?{urlencode([pair for pair in pairs if pair[0] != 'key'])}"
 
 

@@ -84,8 +84,10 @@ class SilenceApi:
         duration_ms, reason = wanted.get("duration_ms"), wanted.get("reason") or ""
         if type(duration_ms) is not int or not limits.SILENCE_MS_MIN <= duration_ms <= limits.SILENCE_MS_MAX:
             raise BadRequest("the duration of a silence must be between 1 minute and 7 days")
-        if not isinstance(reason, str) or not reason.isprintable() or len(reason) > limits.REASON_CHARACTERS_MAX:
-            raise BadRequest(f"the reason must be a single line of at most {limits.REASON_CHARACTERS_MAX} characters")
+        if not isinstance(reason, str) or not reason.isprintable():
+            raise BadRequest("the reason must be a single line of text")
+        if len(reason) > limits.REASON_CHARACTERS_MAX:
+            raise BadRequest(f"the reason has {len(reason)} characters; the limit is {limits.REASON_CHARACTERS_MAX}")
         now_ms = wall_ms()
         self._silences.begin(Silence(node, now_ms + duration_ms, reason, token_name), now_ms)
 
@@ -125,7 +127,7 @@ class SilenceApi:
                 found = await client.token_info()
             except NoAnswer as error:
                 if error.rejects_token:
-                    raise Unauthorized("the nodes rejected this token; it may have expired or been revoked") from error
+                    raise Unauthorized("the nodes rejected this token; use a valid one") from error
                 continue
             finally:
                 client.close()

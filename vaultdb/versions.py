@@ -91,17 +91,16 @@ def in_use(newer: object) -> Versions:
     Raises WrongRelease if this release does not support one of them, and ValueError if `newer` is malformed.
     """
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
-        raise ValueError("each format must have a name and an integer version")
+        raise ValueError("the cluster's list of data format versions is malformed")
     unknown = [
-        f"{name} {version}"
+        f'version {version} of the "{name}" format'
         for name, version in (FIRST._asdict() | newer).items()
         if not getattr(OLDEST, name, version + 1) <= version <= getattr(NEWEST, name, 0)
     ]
     if unknown:
-        known = ", ".join(f"{name} {version}" for name, version in NEWEST._asdict().items())
         raise WrongRelease(
-            "this VaultDB release does not support the cluster's data formats; install the release that the other"
-            f" nodes run (format versions required: {', '.join(unknown)}; supported: {known})"
+            f"the cluster uses {' and '.join(unknown)}, which this VaultDB release does not support; install the"
+            " release that the other nodes run"
         )
     return FIRST._replace(**newer)
 

@@ -299,9 +299,7 @@ class BaseConsumer(Generic[V]):
                 " resume from the stored position"
             )
         if not self._stored_revision or not self._lock.is_held:
-            raise Lost(
-                f"{self} is no longer active, because its lock was released or lost; call consume() again to resume"
-            )
+            raise Lost(f"{self} is no longer active, because it does not hold its lock; call consume() again to resume")
         if self._reader.cluster.is_replaced:
             raise Lost(
                 f"{self} cannot continue, because the cluster has been replaced, for example by a restore; call"

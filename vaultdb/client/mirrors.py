@@ -273,8 +273,8 @@ class MirrorState(Generic[V]):
         """
         if isinstance(revision, bool):
             raise BadRequest(
-                f"expected a revision number, not {revision}; to wait for a deletion, delete the key with txn(), "
-                "because delete() does not return a revision"
+                f"expected a revision number, not {revision}; if this is the result of delete(), delete the key with"
+                " txn() instead, which returns a revision"
             )
         revision = integer_of("revision must be the integer that a write returned", revision, least=0)
         if timeout_s is None:

@@ -63,8 +63,9 @@ class DiskUsage:
 
 
 def read_usage(calls: ClientCalls[Any], prefix: str, separator: str, limit: int, read: Read | None) -> Steps[Usage]:
-    if not (isinstance(prefix, str) and isinstance(separator, str)):
-        raise BadRequest("the prefix and the separator must be strings")
+    for name, text in ("prefix", prefix), ("separator", separator):
+        if not isinstance(text, str):
+            raise BadRequest(f"the {name} must be a str, not {type(text).__name__}")
     limit = integer_of("limit must be a positive integer", limit, least=1)
     query: dict[str, str | int] = {"prefix": prefix, "separator": separator, "limit": limit}
     level = calls.executor.level(calls.read_level if read is None else read_of(read))

@@ -180,7 +180,7 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
     if not expansion.is_in_progress(observed):
         notice = next((node.notice for node in observed.nodes if node.node.name == name), None)
         raise Unavailable(
-            notice or f"cannot add {name}: it is not running, or is already a member; check with `vaultdb status`"
+            notice or f"cannot add {name}, because it is not waiting to join; check its state with `vaultdb status`"
         )
     _public_key_field(nodes[0])  # fails at once if the key is missing
     deadline_ns = clock.deadline_after_ms(STALLED_MS)

@@ -153,7 +153,7 @@ def fields_of(line: str) -> dict[str, str]:
     if line[at : at + 1] != "}":
         raise json.JSONDecodeError("expected ',' or '}' after the field value", line, at)
     if line[at + 1 :].strip():
-        raise json.JSONDecodeError("unexpected text after the JSON object", line, at + 1)
+        raise json.JSONDecodeError("unexpected text after the closing brace", line, at + 1)
     return fields
 
 

@@ -207,7 +207,7 @@ def _choose_columns(
     if "key" in lower and named and len(others) > 1:
         every = " ".join(f"--value {shlex.quote(columns[number])}" for number in others)
         raise UnreadableFile(
-            f"several columns could hold the value; use `--value {named[0]}` to import only that column, or"
+            f"several columns could hold the value; use `--value {named[0]}` to import the column {shown(named[0])}, or"
             f" `{every}` to import them all as a JSON object"
         )
     return keys, others

@@ -45,7 +45,7 @@ def pluralize(number: int, thing: str) -> str:
 def join_key(parts: Sequence[str], separator: str) -> str:
     """Join several columns or fields into a key. Raises ValueError if one of them is empty."""
     if len(parts) > 1 and not all(parts):
-        raise ValueError("a part of the key is empty; every key column or field must have a value")
+        raise ValueError(f"a part of the key is empty (part {parts.index('') + 1} of {len(parts)})")
     return separator.join(parts)
 
 

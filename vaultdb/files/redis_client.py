@@ -56,10 +56,8 @@ def address_of(url: str) -> tuple[RedisAddress, Trust | None]:
     if parts.scheme not in ("redis", "rediss") or not parts.hostname or not database.isdecimal() or "#" in url:
         raise _invalid(url, _FORM)
     if not files.keys() <= set(_TLS_FILES if parts.scheme == "rediss" else ()):
-        raise _invalid(
-            url,
-            f"unsupported query parameter; rediss:// accepts only {', '.join(_TLS_FILES)}, and redis:// accepts none",
-        )
+        accepted = f"only {', '.join(_TLS_FILES)}" if parts.scheme == "rediss" else "none"
+        raise _invalid(url, f"unsupported query parameter; {parts.scheme}:// accepts {accepted}")
     user, password = (None if part is None else unquote(part) for part in (parts.username, parts.password))
     trust = Trust(*(files.get(name) for name in _TLS_FILES)) if parts.scheme == "rediss" else None
     return RedisAddress(parts.hostname, port, int(database), user, password), trust

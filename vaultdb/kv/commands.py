@@ -482,9 +482,10 @@ def _decimal_text(name: str, amount: Amount) -> bytes:
     """Return a number in a standard form, so that a retry over another protocol builds the same command."""
     given = amount if isinstance(amount, bytes) else b"%d" % amount
     number = decimals.parse(given)
+    if number is None and len(given) <= decimals.BYTES_MAX:
+        raise BadRequest(f"{name} is {shown(given)}; it must be a decimal number such as 12 or -0.5")
     if number is None or (text := decimals.fixed_point(number)) is None:
-        wanted = f"a decimal number such as 12 or -0.5, and fit in {decimals.BYTES_MAX} characters without an exponent"
-        raise BadRequest(f"{name} is {shown(given)}; it must be {wanted}")
+        raise BadRequest(f"{name} is {shown(given)}; without an exponent, it exceeds {decimals.BYTES_MAX} characters")
     return text
 
 

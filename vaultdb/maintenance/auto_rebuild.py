@@ -79,7 +79,7 @@ def _check_others(document: Document, row: Document) -> None:
         if member["id"] != row["id"] and not (member["connected"] and member["caught_up"])
     ]
     if unhealthy:
-        raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first; rebuilding now would be unsafe")
+        raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first; the rebuild will then start")
     if document["joint"] or not document["committed"]:
         raise Unavailable("a membership change is in progress, and must finish before a rebuild")
 

@@ -158,8 +158,8 @@ def _unpack(tar: _TarReader, directory: Path) -> Manifest:
     for file in manifest.files:
         if tar.member() != (file.name, file.bytes):
             raise CorruptData(
-                f"the backup does not match its manifest: the file {file.name} is missing, out of order, or"
-                " the wrong size; run the backup again"
+                f"the backup does not match its manifest: the file {file.name} ({file.bytes} bytes) was not received;"
+                " run the backup again"
             )
         _write(tar.content(file.bytes), file, directory)
     tar.finish()

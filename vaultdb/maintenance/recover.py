@@ -82,7 +82,7 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
     if not chosen:
         names = ", ".join(address.name for address in config.nodes)
         raise WrongIdentity(
-            f"{source} belongs to node {end.node}, which is not configured; set --node to one of {names}"
+            f"{source} belongs to node {end.node}, which is not configured; use --node to recover it as one of {names}"
         )
     node = config.node(chosen[0].id)
     is_taken = not disks.is_empty_or_missing(node.data_dir)
@@ -90,7 +90,7 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
         raise Unavailable(f"data already exists in {node.data_dir}; move it away first, or choose another --data")
     for directory in (node.data_dir, *(other.node.data_dir for other in stopped_node.find_local(config)[0])):
         if directory.is_mount() and not directory.is_symlink():
-            raise Unavailable(f"{directory} is a mount point, which cannot be moved aside; choose another --data")
+            raise Unavailable(f"recovery must rename {directory}, but it is a mount point; use another data directory")
     if not is_taken and node.data_dir.is_symlink():
         raise Unavailable(f"{node.data_dir} is a symbolic link; remove the link, or choose another --data")
     return node

@@ -147,8 +147,8 @@ def _check_one_cluster(mine: LogEnd, others: Sequence[Survivor]) -> None:
     for other in others:
         if other.end.cluster_id != mine.cluster_id:
             raise Unavailable(
-                f"{other.name} has a different cluster id, probably from an earlier recovery. To keep its data, start"
-                " that node instead of recovering; otherwise, move the directory aside and try again"
+                f"{other.name} has a different cluster id than the data being recovered, probably because of an earlier"
+                f" recovery. To keep its data, start that node instead. Otherwise, move {other.name} away and try again"
             )
 
 
@@ -166,7 +166,7 @@ def _check_minority(mine: LogEnd, others: Sequence[Survivor]) -> None:
     left = mine.voters & {mine.node, *(other.end.node for other in others)}
     if len(left) > len(mine.voters) // 2:
         raise Unavailable(
-            f"recovery is not needed: {len(left)} of the {len(mine.voters)} voters still have their data, which is a"
-            " majority. Start them, and no writes will be lost. If a node's data is unusable, move it aside and try"
-            " again"
+            f"recovery is not needed: a majority ({len(left)} of the {len(mine.voters)} voters) still have their data."
+            " Start those nodes, and no writes will be lost. If one has unusable data, move its data directory away,"
+            " and run this command again"
         )

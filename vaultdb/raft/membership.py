@@ -140,7 +140,7 @@ def checked(membership: Membership) -> Membership:
         reason = "the new membership still lists it as a voter" if min(invalid) in voters else "it is not a voter"
         raise ChangeRefused(f"cannot demote node {min(invalid)}: {reason}")
     if auto_leave and not outgoing:
-        raise ChangeRefused("the membership record is invalid: it refers to a change that is not in progress")
+        raise ChangeRefused("internal error: the membership refers to a change that is not in progress")
     return membership
 
 

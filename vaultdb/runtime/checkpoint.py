@@ -146,7 +146,7 @@ def parse(document: object) -> Manifest:
         raise CorruptData(f"the manifest has unknown fields: {', '.join(sorted(map(repr, unknown)))}")
     for field, value in fields.items():
         if type(value) is not _TYPES[field] or (isinstance(value, int) and not 0 <= value < 1 << 63):
-            raise CorruptData(f'the field "{field}" in the manifest has the wrong type or is out of range')
+            raise CorruptData(f'the field "{field}" in the manifest has the invalid value {value!r:.60}')
     files = tuple(_parse_file(entry) for entry in fields.pop("files"))
     if len(files) > FILES_MAX:
         raise CorruptData(f"the manifest lists {len(files)} files; the limit is {FILES_MAX}")

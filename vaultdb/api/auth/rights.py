@@ -114,7 +114,7 @@ class Rights(NamedTuple):
         try:
             possible = effects.possible(command)
         except KeyError:
-            raise Forbidden("cannot check the rights for a command that this node does not support") from None
+            raise Forbidden("the command was refused, because this node does not support it") from None
         for action, names in possible:
             if action.target == effects.RANGE:
                 self.check_range(*names, writes=action.changes)

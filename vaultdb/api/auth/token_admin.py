@@ -147,7 +147,7 @@ def _requested_rights(spec: TokenSpec) -> Rights:
     if spec.role is not None and any(rights):
         raise BadRequest('the field "role" cannot be combined with "read", "write", "purge" or "may"')
     if spec.role is None and not any(rights):
-        raise BadRequest('the new token has no rights; set one of the fields "role", "read", "write", "purge" or "may"')
+        raise BadRequest('cannot create a token with no rights; specify "role", "read", "write", "purge" or "may"')
     if JOIN in rights.may and rights != Rights(may=frozenset({JOIN})):
         raise BadRequest(
             f'the "{JOIN}" right cannot be combined with other rights, because a join token can be used only once'
@@ -164,8 +164,7 @@ def _check_may_change(caller: AccessToken, target: AccessToken | AccessRole) -> 
     if not caller.rights.covers(target.rights):
         kind = "role" if isinstance(target, AccessRole) else "token"
         raise Forbidden(
-            f"cannot change or remove the {kind} {shown(target.name)}, because it has rights that this token lacks; use"
-            " a token that has all of those rights"
+            f"cannot change or remove the {kind} {shown(target.name)}, because it has rights that your token lacks"
         )
 
 
@@ -176,9 +175,9 @@ def _check_may_widen(caller: AccessToken, holders: list[AccessToken]) -> None:
         outlives = caller.expires_ms and not 0 < token.expires_ms <= caller.expires_ms
         if not is_expired and (outlives or caller.limits.exceeded_by(token.limits)):
             raise Forbidden(
-                f"cannot add rights to the role {shown(token.role)}, because it is used by the token"
-                f" {shown(token.name)}, which {'expires later' if outlives else 'has higher limits'} than your token;"
-                " create a new role, or use a token without an expiry or limits"
+                f"cannot add rights to the role {shown(token.role)}: the token {shown(token.name)} uses it, and"
+                f" {'expires later' if outlives else 'has higher limits'} than your token."
+                f" Create a new role, or use a token without {'an expiry' if outlives else 'limits'}"
             )
 
 

@@ -50,11 +50,12 @@ def node(
     wanted = {field: value for field, value in chosen.items() if value is not None}
     if seed is None and node_id is None:
         raise click.UsageError("Missing option '--id' (to run a configured node) or '--join' (to add a new one).")
-    if (seed is None) != (name is None) or (seed is None and wanted) or (seed is not None and node_id is not None):
-        raise click.UsageError(
-            "Use either --id (to run a configured node), or --join with --name (to add a new one). --host and the port"
-            " options require --join."
-        )
+    if seed is not None and node_id is not None:
+        raise click.UsageError("--id cannot be combined with --join.")
+    if seed is not None and name is None:
+        raise click.UsageError("--join requires --name.")
+    if seed is None and (wanted or name is not None):
+        raise click.UsageError(f"--{next(iter(wanted), 'name').replace('_', '-')} requires --join.")
     given, _ = options.load()
     configuration = memory.fit_to_memory(given, nodes=1)
     try:

@@ -60,7 +60,8 @@ def history(
         _show_changes(changes, as_csv=as_csv, as_json=as_json, as_hex=as_hex)
     elif prefix is not None or not words or words[:-1] not in ((), ("purge",)):
         raise click.UsageError(
-            "Use `vaultdb history KEY`, `vaultdb history --prefix TEXT` or `vaultdb history purge KEY`."
+            f"{'Too many arguments' if words else 'Missing argument'}."
+            " Use `vaultdb history KEY`, `vaultdb history --prefix TEXT` or `vaultdb history purge KEY`."
         )
     elif as_csv or first is not None or last is not None:
         raise click.UsageError("--from, --to and --csv require --prefix.")

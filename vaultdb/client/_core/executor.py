@@ -335,9 +335,7 @@ class RequestExecutor:
                         raise node_error from None
                     if unknown is None and type(error) is not Unavailable:
                         raise
-                    raise Unavailable(
-                        f"no node responded before the timeout ({node_error or unknown or error})"
-                    ) from None
+                    raise Unavailable(f"the call timed out; last error: {node_error or unknown or error}") from None
                 budget.log_retry(node_error or error)
             else:
                 node.backoff_ms = 0

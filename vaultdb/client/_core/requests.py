@@ -464,10 +464,8 @@ def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
 def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:
     number = given if isinstance(given, Decimal) else Decimal(index(given))
     if decimals.fixed_point(number) is None:
-        raise BadRequest(
-            f"cannot use {number!s:.60} in an increment: the number must be finite, and at most {decimals.BYTES_MAX} "
-            "characters long when written out in full"
-        )
+        wanted = f"at most {decimals.BYTES_MAX} characters long without an exponent" if number.is_finite() else "finite"
+        raise BadRequest(f"cannot use {number!s:.60} in an increment: the number must be {wanted}")
     return number
 
 
@@ -498,4 +496,4 @@ def read_of(read: Read) -> Read:
     """Validate and return a read level. Raises BadRequest."""
     if isinstance(read, Bounded) or read in LEVELS:
         return read
-    raise BadRequest(f"unknown read level {read!r}; use one of {', '.join(LEVELS)}, or Bounded(max_staleness_ms)")
+    raise BadRequest(f"unknown read level {read!r}; use {', '.join(map(repr, LEVELS))} or Bounded(max_staleness_ms)")

@@ -120,8 +120,8 @@ def _apply(writes: Sequence[Put | Delete | Increment], value: bytes | None) -> b
         if (number := decimals.parse(text)) is None:
             raise NotANumber(f"the value of {shown(key)} is {shown(text)}, which is not a number").naming(key=key)
         if (value := decimals.add(number, Decimal(write.by))) is None:
-            limit = f"the limit of {decimals.BYTES_MAX} characters"
-            raise OutOfRange(f"the result of incrementing {shown(key)} would exceed {limit}").naming(key=key)
+            problem = f"the resulting number would be longer than {decimals.BYTES_MAX} characters"
+            raise OutOfRange(f"cannot increment {shown(key)}: {problem}").naming(key=key)
     return value
 
 

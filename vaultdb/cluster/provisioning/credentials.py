@@ -32,12 +32,10 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
     ConfigInvalid.
     """
     security = config.security
-    if not security.has_tls or not security.ca_file or not security.peers_file:
-        advice = "`vaultdb config init --secure` creates a complete configuration"
-        raise ConfigInvalid(
-            "cannot create certificates and keys",
-            [f"[security] must set cert_file, key_file, ca_file and peers_file; {advice}"],
-        )
+    for name in ("cert_file", "key_file", "ca_file", "peers_file"):
+        if not getattr(security, name):
+            advice = "`vaultdb config init --secure` creates a complete configuration"
+            raise ConfigInvalid("cannot create certificates and keys", [f"security.{name} is not set; {advice}"])
     nodes = {node.name: node.host for node in config.nodes}
     if host is not None:
         nodes |= dict.fromkeys(names, host)
@@ -106,7 +104,7 @@ def find_public_key(config: Config, name: str) -> str:
         return encode_key(listed[-1])
     raise ConfigInvalid(
         str(path),
-        [f"the peers file contains no public key for {name}; run this command on the machine where {name} runs"],
+        [f"the file contains no public key for {name}; run this command on {name}'s machine, which has the key"],
     )
 
 

@@ -133,7 +133,7 @@ def read_header(directory: Path, number: int) -> tuple[SegmentHeader, int]:
     framed = fmt.decode_record(data, number, 0)
     header = fmt.decode_segment(framed[1]) if framed is not None and framed[0] == fmt.SEGMENT else None
     if header is None:
-        raise CorruptData(f"log segment {path.name} has a damaged or unknown header")
+        raise CorruptData(f"log segment {path.name} has a damaged header")
     return header, len(data)
 
 

@@ -253,9 +253,8 @@ class AdminRequests:
             return  # the change in progress may be this one, so wait for its outcome
         if in_progress or raft.transferring != NOBODY:
             if now_ns >= request.refuse_at_ns:
-                raise ChangeRefused(
-                    "another membership change or leadership transfer is in progress; try again when it has finished"
-                )
+                what = "another membership change" if in_progress else "a leadership transfer"
+                raise ChangeRefused(f"{what} is in progress; try again when it has finished")
             return
         if (request.is_retry or request.term) and changes.reuses_node_id(request.argument, view.roster):
             # It may have been executed and then undone. The node's log id would be retired, so it could never take

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -134,12 +133,12 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
 
 def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
-    if kind is None or type(node) is not int or set(fields) != {"change", "id"}:
-        given = json.dumps(dict(fields), default=str, skipkeys=True)
-        raise BadRequest(
-            f'invalid membership change {given}: to promote, demote or remove a member, send only "change" and'
-            f' an integer "id"; to add one, set "change" to "{_ADD}"'
-        )
+    if kind is None:
+        raise BadRequest('invalid membership change: "change" must be "add", "promote", "demote" or "remove"')
+    if type(node) is not int:
+        raise BadRequest('invalid membership change: "id" must be an integer')
+    if unknown := set(fields) - {"change", "id"}:
+        raise BadRequest(f'invalid membership change: unexpected field "{min(map(str, unknown))}"')
     if node not in membership.nodes:
         raise NotFound(f"node {node} is not a member; the members are {', '.join(map(str, membership.nodes))}")
     member = roster.members.get(node)

@@ -127,8 +127,8 @@ class SnapshotFetcher:
         if free - missing_bytes < self._reserve_bytes:
             raise OSError(
                 errno.ENOSPC,
-                f"the disk has only {free >> 20} MiB free, but {self._reserve_bytes >> 20} MiB must stay free after"
-                f" the transfer ({missing_bytes >> 20} MiB left to receive); free up disk space",
+                f"not enough disk space ({(missing_bytes + self._reserve_bytes) >> 20} MiB needed, including"
+                f" disk.reserve_bytes; {free >> 20} MiB free)",
             )
 
     def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:

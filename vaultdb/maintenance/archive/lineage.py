@@ -61,8 +61,8 @@ def choose_bump(
     advised = ((later + REVISIONS_BUMP // 2) // REVISIONS_BUMP + 1) * REVISIONS_BUMP
     if (must_agree and advised != REVISIONS_BUMP) if given is None else given <= later:
         raise BadRequest(
-            f"the archive has {later} revisions after the restore point, and the restored cluster must not reuse their"
-            f" numbers; pass --bump-revisions {advised}" + (" on every machine" if must_agree else "")
+            f"the archive has {later} revisions after the restore point, whose numbers must not be reused; to skip them"
+            f" with a safe margin, pass --bump-revisions {advised}" + (" on every machine" if must_agree else "")
         )
     return given or advised
 

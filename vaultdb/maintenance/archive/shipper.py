@@ -136,8 +136,8 @@ class LogShipper:
         self._renew()  # After this write, a cluster that continues the timeline is beyond its end.
         if self._read(None).head.index < end_index or (self._last is not None and self._differs(self._last)):
             raise Lost(
-                f"the cluster's log has diverged from the timeline {self._timeline.name}, because its disks were"
-                " rolled back"
+                f"cannot continue archiving to the timeline {self._timeline.name}: the cluster's log has diverged from"
+                " it, because the nodes' disks were rolled back"
             )
 
     def _last_segment(self, bases: list[Position]) -> Segment | None:

@@ -105,8 +105,8 @@ def archived_keys(
             except CorruptData as error:
                 if cluster is None:
                     raise CorruptData(
-                        "cannot check which keys were purged after the restore point while the cluster is down, because"
-                        f" the archive cannot be read: {error}"
+                        "cannot check which keys were purged, because the archive is damaged. Start the cluster, so"
+                        f" that it can be asked instead. Cause: {error}"
                     ) from error
                 warn(f"the archive's latest state cannot be read: {error}")
         if cluster is not None and not is_complete:

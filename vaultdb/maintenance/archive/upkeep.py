@@ -267,8 +267,7 @@ class Upkeep:
             self._raise_if_cancelled()
             if not tenure or self._tenure() != tenure:
                 raise Unavailable(
-                    "cannot modify the archive, because this archiver's lease has expired and another archiver may"
-                    " have taken over; the active archiver will retry automatically"
+                    "cannot modify the archive, because this archiver's lease has expired; the work will be retried"
                 )
 
         return require_lease

@@ -79,9 +79,7 @@ class ValueCache:
         misses: list[int] = []
         cached = self._reader.lookup(keys, 0, 0, misses)
         if cached is None:
-            raise BrokenInvariant(
-                "internal error: the value cache is not initialized, or another process is writing to it"
-            )
+            raise BrokenInvariant("internal error: the value cache is in an inconsistent state")
         self.misses += len(misses)
         self.hits += len(keys) - len(misses)
         return cached[0], misses

@@ -52,7 +52,7 @@ def check_contains(engine: Engine, base_revision: int, expected: Iterable[Any]) 
         restored = _since(engine.retention.complete, prefix)
         if restored is None or restored > max(since, base_revision):
             raise CorruptData(
-                f"the restored history is incomplete: a retention rule should keep all changes since revision {since},"
+                f"the restored history is incomplete: a retention rule requires all changes since revision {since},"
                 " but the oldest ones are missing"
             )
     for row, checksum in items:
@@ -61,10 +61,8 @@ def check_contains(engine: Engine, base_revision: int, expected: Iterable[Any]) 
             continue
         key, revision = parse_retained_key(row)
         if packed is not None or revision > base_revision or not _was_pruned(engine, key, revision, starts):
-            raise CorruptData(
-                f"the restored history is incomplete: the retained change at revision {revision} is missing or differs"
-                " from the cluster's copy"
-            )
+            problem = "is missing" if packed in (None, UNKNOWN) else "differs from the cluster's copy"
+            raise CorruptData(f"the restored history is incomplete: the change at revision {revision} {problem}")
 
 
 def _was_pruned(engine: Engine, key: bytes, revision: int, starts: dict[bytes, Any]) -> bool:

@@ -152,7 +152,7 @@ class ViewScan:
             if (page.applied_index, page.revision) != (cursor.applied_index, cursor.revision):
                 raise CursorExpired("the cursor has expired; start the scan again without it")
         if page.more and page.view <= 0:  # the rest could only be read from a different state
-            raise CursorExpired("this node could not keep a consistent view of the data; start the scan again")
+            raise CursorExpired("the scan's snapshot is no longer available on this node; start the scan again")
         self.more = page.more
         if not page.more:
             self._views.forget(cursor.view)

@@ -65,9 +65,7 @@ class HistoryQuery(ReadQuery, PeriodQuery):
             key = Range.of_key(self.key)
             return HistorySpec(ipc.VERSIONS, key, revision, level=self.level, limit=self.limit, time_ms=time_ms)
         if self.range is None:
-            raise BadRequest(
-                "no key or range was specified; use key= for the history of one key, or prefix= for a range"
-            )
+            raise BadRequest('no key or range was specified; set the parameter "key" or "prefix"')
         self.refuse(
             "revision",
             "at",

@@ -26,7 +26,7 @@ def _amount(value: Any) -> commands.Amount:
     if type(value) is int and commands.INTEGER_MIN <= value <= commands.INTEGER_MAX:
         return value
     if type(value) is not str or not decimals.has_point_or_exponent(text := value.encode(errors="replace")):
-        raise WrongFormat('a 64-bit integer, or a string with a decimal point or an exponent, such as "100.0"')
+        raise WrongFormat('a 64-bit integer, or a quoted number with a decimal point or an exponent, such as "100.0"')
     return text
 
 

@@ -26,7 +26,7 @@ def to_lua(lua: lua51.LuaRuntime, value: object) -> Any:
         return lua.table_from([to_lua(lua, item) for item in value])
     if type(value) is dict:
         return lua.table_from({to_lua(lua, key): to_lua(lua, item) for key, item in value.items()})
-    raise TypeError(f"a value of type {type(value).__name__} cannot be passed to Lua")
+    raise TypeError(f"internal error: a value of type {type(value).__name__} cannot be passed to Lua")
 
 
 def from_reply(reply: Reply, protocol: int) -> object:

@@ -52,7 +52,8 @@ class ArgumentReader:
         count = integer(what, self.take(what))
         left = len(self._words) - self._next
         if not 1 <= count <= left:
-            raise BadRequest(f"{what} is {count}; it must be from 1 to the number of arguments after it ({left})")
+            problem = "it must be at least 1" if count < 1 else f"only {left} arguments follow"
+            raise BadRequest(f"{what} is given as {count}, but {problem}")
         self._next += count
         return self._words[self._next - count : self._next]
 
