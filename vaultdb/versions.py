@@ -93,13 +93,13 @@ def in_use(newer: object) -> Versions:
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
         raise ValueError("the cluster's list of data format versions is malformed")
     unknown = [
-        f'version {version} of the "{name}" format'
+        f"{name} format {version}"
         for name, version in (FIRST._asdict() | newer).items()
         if not getattr(OLDEST, name, version + 1) <= version <= getattr(NEWEST, name, 0)
     ]
     if unknown:
         raise WrongRelease(
-            f"the cluster uses {' and '.join(unknown)}, which this VaultDB release does not support; install the"
+            f"this release does not support data formats that the cluster uses ({', '.join(unknown)}); install the"
             " release that the other nodes run"
         )
     return FIRST._replace(**newer)

@@ -182,7 +182,7 @@ def test_config_init_makes_keys_for_this_machine(run: Run) -> None:
 
 
 def test_config_keys_refuses_invalid_requests(run: Run) -> None:
-    assert "[security] must set" in run("config", "keys").stderr
+    assert "security.cert_file is not set" in run("config", "keys").stderr
     assert run("config", "init", "--secure").exit_code == 0
     assert "has no node 'node9'; specify its host with --host" in run("config", "keys", "node9").stderr
     assert run("config", "keys", "node9", "--host", "vault9").exit_code == 0

@@ -183,7 +183,7 @@ def test_a_key_may_be_made_of_several_columns(path: Path) -> None:
     }
     assert sources.inspect(path, None, ImportOptions(keys=("symbol", "time"))).document()["key"] == "symbol/time"
     (fault,) = read(path, "time,symbol,price\n10:31:58,,1\n", keys=("symbol", "time"))
-    assert str(fault) == "line 2: a part of the key is empty; every key column or field must have a value"
+    assert str(fault) == "line 2: a part of the key is empty (part 1 of 2)"
     with pytest.raises(UnreadableFile, match="every column is part of the key"):
         read(path, text, keys=("symbol", "time", "price"))
 
@@ -220,7 +220,7 @@ def test_concatenated_headerless_files_may_have_a_bom_between_them(path: Path) -
 def test_an_extra_column_is_not_dropped_silently(path: Path) -> None:
     text = "value,a note,key\n1,x,a\n"
     with pytest.raises(
-        UnreadableFile, match="`--value value` to import only that column, or `--value value --value 'a note'`"
+        UnreadableFile, match="`--value value` to import the column \"value\", or `--value value --value 'a note'`"
     ):
         read(path, text)
     assert pairs(read(path, text, values=("value",))) == {"a": "1"}

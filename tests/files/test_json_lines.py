@@ -62,7 +62,7 @@ def test_other_objects_need_the_key_field_to_be_specified(path: Path) -> None:
         ('{"key": "a", "value": "1", "value_base64": "MQ=="}', "both"),
         ('{"key": "a", "value_base64": "!"}', "value_base64"),
         ('{"key": "\\ud800", "value": ""}', "incomplete character"),
-        ('{"key": "a", "value": ""} {}', "after the JSON object"),
+        ('{"key": "a", "value": ""} {}', "after the closing brace"),
         ('"a"', "expected '{'"),
     ],
 )
@@ -134,4 +134,4 @@ def test_a_key_may_be_several_fields_in_any_letter_case(path: Path) -> None:
         ImportRecord(1, "9.30:SAP", b"1.50")
     ]
     (fault,) = read(path, '{"a": "", "b": "1", "c": "2"}', keys=("a", "b"))
-    assert str(fault) == "line 1: a part of the key is empty; every key column or field must have a value"
+    assert str(fault) == "line 1: a part of the key is empty (part 1 of 2)"

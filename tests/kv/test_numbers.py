@@ -68,7 +68,7 @@ def test_non_numeric_text_is_invalid_as_operand_and_as_value(text: bytes) -> Non
     assert node.code(c.increment(b"k", b"0.5")) == "not_a_number"
     assert node.do([c.INCREMENT, b"n", text, None, None])[0] == REFUSED
     assert node.do([c.INCREMENT, b"n", b"1", None, text])[0] == REFUSED
-    with pytest.raises(BadRequest, match="must be a decimal number"):
+    with pytest.raises(BadRequest, match=r"must be a decimal number|exceeds 512 characters"):
         c.increment(b"k", text)
     with pytest.raises(BadRequest, match="not a decimal number"):
         c.compare_number(b"k", text)

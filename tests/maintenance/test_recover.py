@@ -164,7 +164,7 @@ def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
         source = leave(config, node, LOG, applied=60)
     refused = recover(config, source, "--yes")
     assert refused.exit_code == 1
-    assert "3 of the 5 voters still have their data, which is a majority. Start them" in refused.output
+    assert "a majority (3 of the 5 voters) still have their data. Start those nodes" in refused.output
 
 
 def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> None:
@@ -238,7 +238,7 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
         (tmp_path, (), "contains no log"),
         (config.data_path, (), "is not a node's data directory"),
         (source, ("--set", "cluster.name=other"), "belongs to the cluster 'local', not to 'other'"),
-        (source, ("--node", "node9"), "set --node to one of node0, node1"),
+        (source, ("--node", "node9"), "use --node to recover it as one of node0, node1"),
         (source, ("--node", "node2"), "data already exists"),
         (source, ("--other", str(tmp_path / "none")), "is not a node's data directory"),
         (damaged, ("--data", str(tmp_path / "new")), "is damaged"),

@@ -346,7 +346,7 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
         (b"", "not JSON"),
         (b"[]", "the body"),
         (b'{"read": ["a"]}', "name"),
-        (b'{"name": "a"}', "has no rights"),
+        (b'{"name": "a"}', "with no rights"),
         (b'{"name": "a", "role": "b", "read": ["c"]}', "cannot be combined with"),
         (b'{"name": "A b", "read": [""]}', "lower-case letters"),
         (b'{"name": "a", "read": "b"}', "read"),

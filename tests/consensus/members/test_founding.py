@@ -117,7 +117,7 @@ def test_unknown_peers_without_a_cluster_are_not_counted() -> None:
 
 def test_a_node_exits_if_it_does_not_support_the_formats_of_the_cluster() -> None:
     """Planted bug: the node drops all other messages, and so waits forever to be added."""
-    with pytest.raises(WrongRelease, match="peers 9"):
+    with pytest.raises(WrongRelease, match="peers format 9"):
         founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), EXISTING_ID), 1)
 
 

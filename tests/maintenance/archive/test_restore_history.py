@@ -84,7 +84,7 @@ def test_the_check_finds_a_rule_that_the_replay_did_not_start(
 ) -> None:
     check.compare_history_here(cluster.timeline, cluster.backup(), SMALL, tmp_path)
     monkeypatch.setattr(storage_replay, "complete_rules", lambda *_: None)
-    with pytest.raises(CorruptData, match="should keep all changes since revision 2"):
+    with pytest.raises(CorruptData, match="requires all changes since revision 2"):
         check.compare_history_here(cluster.timeline, cluster.backup(), SMALL, tmp_path)
 
 
@@ -93,7 +93,7 @@ def test_the_checks_find_a_change_that_a_base_lacks(cluster, config, tmp_path, r
     intact = cluster.backup()
     cluster.engine.amend({retained_key(KEY, revision): stored})
     cluster.base()
-    with pytest.raises(CorruptData, match=f"retained change at revision {revision}"):
+    with pytest.raises(CorruptData, match=f"the change at revision {revision}"):
         check.compare_history(config, cluster.timeline, intact, tmp_path, threading.Event())
     for location in () if stored else (tmp_path / "archive", cluster.backup()):
         done = command(config, "backup", "verify", str(location))

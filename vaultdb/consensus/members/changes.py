@@ -134,7 +134,7 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
 def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
     kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
     if kind is None:
-        raise BadRequest('invalid membership change: "change" must be "add", "promote", "demote" or "remove"')
+        raise BadRequest(f"unknown membership change {fields.get('change', '')!r}; use add, promote, demote or remove")
     if type(node) is not int:
         raise BadRequest('invalid membership change: "id" must be an integer')
     if unknown := set(fields) - {"change", "id"}:
