@@ -156,6 +156,8 @@ def test_a_lease_is_kept_until_the_end(client: Any) -> None:
         lease.check()
     assert client.get("workers/7") is None
     assert not lease.is_held
+    with pytest.raises(errors.Lost, match="no longer held"):
+        lease.check()
 
 
 def test_a_lock_has_one_holder_at_a_time(client: Any) -> None:

@@ -72,7 +72,7 @@ class Lease:
     def check(self) -> None:
         """Raises Lost if the lease is no longer held."""
         if not self.is_held:
-            raise Lost(f"the lock {self.key!r} is no longer held")
+            raise Lost(f"{self} is no longer held")
 
     def __str__(self) -> str:
         return f"the lease {self.id}"

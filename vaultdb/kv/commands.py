@@ -485,7 +485,7 @@ def _decimal_text(name: str, amount: Amount) -> bytes:
     if number is None and len(given) <= decimals.BYTES_MAX:
         raise BadRequest(f"{name} is {shown(given)}; it must be a decimal number such as 12 or -0.5")
     if number is None or (text := decimals.fixed_point(number)) is None:
-        raise BadRequest(f"{name} is {shown(given)}; without an exponent, it exceeds {decimals.BYTES_MAX} characters")
+        raise BadRequest(f"{name} is {shown(given)}; written in full, it exceeds {decimals.BYTES_MAX} characters")
     return text
 
 

@@ -158,7 +158,7 @@ def _unpack(tar: _TarReader, directory: Path) -> Manifest:
     for file in manifest.files:
         if tar.member() != (file.name, file.bytes):
             raise CorruptData(
-                f"the backup does not match its manifest: the file {file.name} ({file.bytes} bytes) was not received;"
+                f"the backup does not match its manifest: the file {file.name} did not arrive intact;"
                 " run the backup again"
             )
         _write(tar.content(file.bytes), file, directory)

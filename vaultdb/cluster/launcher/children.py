@@ -96,7 +96,7 @@ class LaunchedNode:
             self.pid = fork(in_child, exit_message, self.node.config.logging, bound)
         except OSError as error:
             exit_message.close()
-            raise IoFailed(f"the operating system could not create a process ({error.strerror})") from error
+            raise IoFailed(f"cannot start a process for {self.node.name}: {error.strerror}") from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         self.stopping, self.exit_code, self._kill_at_ns = False, None, None
