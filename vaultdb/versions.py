@@ -36,7 +36,7 @@ class Versions(NamedTuple):
 FIRST = Versions(peers=3, log=2, database=2, commands=2)
 """The versions that are assumed for a node or cluster that announces none."""
 OLDEST = FIRST
-NEWEST = FIRST._replace(peers=5, commands=6)
+NEWEST = FIRST._replace(peers=5, commands=7)
 
 PEERS_WITH_KEYS = 4
 """From this version of `peers` on, the member list holds the members' public keys, and nodes exchange them."""
@@ -78,6 +78,9 @@ COMMANDS_WITH_RANGES = 6
 """
 COMMANDS_WITH_SMALL_EXPIRIES = 6
 """From this version of `commands` on, a small log entry expires fewer keys (limits.EXPIRIES_PER_SMALL_ENTRY)."""
+
+COMMANDS_WITH_COLLECTIONS = 7
+"""From this version of `commands` on, keys can hold the collections of the Redis port."""
 
 
 def to_dict(versions: Versions) -> dict[str, int]:
