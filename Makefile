@@ -46,7 +46,7 @@ tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
-release-tools: tools $(foreach name,libraries lowest lowest-client,$(VENV)/$(name)/stamp)
+release-tools: tools $(foreach name,extensions libraries lowest lowest-client,$(VENV)/$(name)/stamp)
 	@packaging/install_tools.sh $(RELEASE_PACKAGES)
 	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
@@ -55,7 +55,7 @@ release-tools: tools $(foreach name,libraries lowest lowest-client,$(VENV)/$(nam
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/seaweedfs --channel conda-forge seaweedfs=4.18 \
 	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
 
-# Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
+# Further environments for long tests: third-party libraries, and the lowest versions that each of our packages allows.
 $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
@@ -119,6 +119,7 @@ lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml --extra archive -o requirements/run.lock
 	$(COMPILE) pyproject.toml --extra dev -c requirements/run.lock -o requirements/dev.lock
 	$(COMPILE) --group fuzz -o requirements/fuzz.lock
+	$(COMPILE) pyproject.toml --group extensions -c requirements/run.lock -o requirements/extensions.lock
 	$(COMPILE) --group libraries -o requirements/libraries.lock
 	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements/lowest.lock
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements/lowest-client.lock

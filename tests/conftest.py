@@ -41,6 +41,7 @@ _RELEASE_TESTS = (
     # Packages, images, the compiled build and the lowest versions.
     "tests/packaging/",
     # Third-party servers and libraries.
+    "tests/api/http/test_flask_libraries.py",
     "tests/api/resp/test_libraries.py",
     "tests/api/resp/test_import.py",
     "tests/documentation/test_languages.py",
