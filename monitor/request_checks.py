@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import json
-from ipaddress import ip_address
 from typing import Any
-from urllib.parse import urlsplit
 
 from flask import request
 
 from monitor import limits
-from vaultdb.api.http.protocol.checks import reject_cross_site
+from vaultdb.api.http.protocol.checks import reject_cross_site, reject_foreign_host
 from vaultdb.api.http.server.loop_flask import current_call, raw_headers
 from vaultdb.config import Config
-from vaultdb.errors import BadRequest, Forbidden, TooLarge, shown
+from vaultdb.errors import BadRequest, TooLarge
 
 
 def read_body(bytes_max: int) -> bytes:
@@ -52,18 +50,5 @@ def require_same_site(config: Config) -> None:
     name.
     """
     reject_cross_site(raw_headers(), "make this request")
-    host = request.headers.get("Host", "")
-    if not config.security.tokens and not _is_trusted_host(config, host):
-        raise Forbidden(
-            f"the host name {shown(host)} is not trusted; open the monitor using an IP address, localhost or a host"
-            " name from the configuration"
-        )
-
-
-def _is_trusted_host(config: Config, authority: str) -> bool:
-    try:
-        name = urlsplit(f"//{authority}").hostname or ""
-        trusted = {"localhost", config.monitor.host.lower(), *(node.host.lower() for node in config.nodes)}
-        return name in trusted or bool(ip_address(name))
-    except ValueError:
-        return False
+    if not config.security.tokens:
+        reject_foreign_host(raw_headers(), config.trusted_hosts)

@@ -116,6 +116,7 @@ PURE_MODULES = {
     "json",
     "operator",
     "random",
+    "re",
     "struct",
     "types",
     "typing",

@@ -117,6 +117,8 @@ class ApiProcess:
         has_fast_path = not settings.extensions if settings.fast_path is None else settings.fast_path
         self._handler = (FastPathHandler if has_fast_path else HttpHandler)(local, app, self._counters, authenticator)
         self._http = self._handler.connections(settings)
+        if authenticator is None:
+            self._http.trusted_hosts = node.config.trusted_hosts | {node.me.host.lower()}
         expiring_tokens = authenticator.expiring_tokens if authenticator is not None else list
         self._host_monitor = HostMonitor(node, loop, self._certificates, expiring_tokens, self._counters.write_times)
         self._listeners = Listeners(self._http, self._certificates, refusal_without_tls)

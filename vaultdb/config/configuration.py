@@ -103,6 +103,12 @@ class Config:
         return Path(self.backup.scratch_dir or self.data_path / "archiver.scratch").resolve()
 
     @property
+    def trusted_hosts(self) -> frozenset[str]:
+        """The host names that browsers may use if the cluster has no tokens, in lower case."""
+        names = ("localhost", self.monitor.host, *(node.host for node in self.nodes), *self.api.allowed_hosts)
+        return frozenset(name.lower() for name in names)
+
+    @property
     def exposure(self) -> str | None:
         """A warning if the nodes are reachable from other machines without authentication, or else None."""
         places = [self.listen.get(node.name, node.host) for node in self.nodes]

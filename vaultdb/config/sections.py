@@ -210,6 +210,8 @@ class ApiSettings:
     """Idle HTTP connections are closed after this time. Set it higher than your load balancer's idle timeout (often up
     to 350 s), or requests can be lost.
     """
+    allowed_hosts: tuple[Host, ...] = ()
+    """Further host names that browsers may use for the nodes and the monitor if the cluster has no tokens."""
     extensions: tuple[str, ...] = ()
     """Functions that extend the node's Flask application, such as `"package.module:init_app"`."""
     fast_path: bool | None = None

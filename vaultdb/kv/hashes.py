@@ -10,6 +10,7 @@ a hash. The state machine treats hashes as ordinary values.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 
 from vaultdb import limits
@@ -17,6 +18,9 @@ from vaultdb import limits
 Fields = dict[bytes, bytes]
 
 _quoted: Callable[[str], str] = json.encoder.encode_basestring
+_FLAT_OBJECT = re.compile(rb'\{(?:[^"\[{]++|"(?:[^"\\]++|\\.)*+")*+')
+"""Matches a JSON object that contains no array or object. Decoding those can take fifty times their size in memory."""
+_UNCHECKED_BRACKETS_MAX = 1_000
 
 
 class RedisHash:
@@ -60,6 +64,8 @@ def encode_hash(fields: Fields) -> bytes:
 def decode_hash(value: bytes) -> Fields | None:
     """Return the fields of a hash, or None if the value is not a hash."""
     if value[:1] != b"{" or value[-1:] != b"}":
+        return None
+    if value.count(b"[") + value.count(b"{") > _UNCHECKED_BRACKETS_MAX and not _FLAT_OBJECT.fullmatch(value):
         return None
     try:
         members = json.loads(value)

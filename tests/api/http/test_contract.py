@@ -201,7 +201,7 @@ class TestWrites:
             {"Host": "localhost:11000", "Origin": "http://localhost:11000", "Sec-Fetch-Site": "same-origin"},
             {"Host": "LocalHost:11000", "Origin": "http://localhost:11000"},
             {"Host": "db.example", "Origin": "https://db.example"},
-            {"Host": "db.example:80", "Origin": "http://db.example"},
+            {"Host": "localhost:80", "Origin": "http://localhost"},
             {"Host": "[::1]:11000", "Origin": "http://[::1]:11000"},
             {"Host": "localhost:11000", "Sec-Fetch-Site": "none"},
         ],

@@ -377,7 +377,7 @@ def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, backend
 @pytest.mark.usefixtures("backends")
 @pytest.mark.parametrize("space", [" ", "\t", " \t "], ids=["space", "tab", "both"])
 def test_whitespace_around_a_header_value_is_not_part_of_it(server: ApiServer, space: str) -> None:
-    headers = {"Host": "x", "Origin": "http://x", "Idempotency-Key": "once", "X-Request-Id": "mine"}
+    headers = {"Host": "[::1]", "Origin": "http://[::1]", "Idempotency-Key": "once", "X-Request-Id": "mine"}
     padded = "".join(f"{name}:{space}{value}{space}\r\n" for name, value in headers.items())
     first = f"PUT /key/k HTTP/1.1\r\n{padded}Content-Length:{space}1{space}\r\n\r\nv".encode()
     received = exchange(server, first + put("k", "Idempotency-Key: once\r\nContent-Length: 1\r\n", b"v"))

@@ -198,8 +198,8 @@ class TestTargets:
         """Promise: the host in an absolute target overrides the Host header (RFC 9112, 3.2.2). An empty path
         means "/".
         """
-        request = b"PUT http://a:1/key/k HTTP/1.1\r\nHost: %b\r\nOrigin: http://%b\r\nContent-Length: 1\r\n\r\nv"
-        assert statuses(exchange(server, request % (b"b:1", b"a:1"))) == [200]
+        request = b"PUT http://[::1]:1/key/k HTTP/1.1\r\nHost: %b\r\nOrigin: http://%b\r\nContent-Length: 1\r\n\r\nv"
+        assert statuses(exchange(server, request % (b"b:1", b"[::1]:1"))) == [200]
         assert statuses(exchange(server, request % (b"b:1", b"b:1"))) == [403]
         assert backends.data == {b"k": (b"v", 1)}
         for target in (b"http://a", b"http://a:1?"):

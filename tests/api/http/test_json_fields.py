@@ -200,6 +200,17 @@ def test_a_body_that_is_far_too_deep_is_refused(item: bytes, size_bytes: int) ->
         transactions.parse_transaction(item * (size_bytes // len(item)))
 
 
+@pytest.mark.parametrize("read", [parse_pairs, transactions.parse_transaction, batches.parse_items])
+def test_many_nested_arrays_are_refused_without_being_built(read, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_body, "_read", lambda _: pytest.fail("the whole body was read"))
+    with pytest.raises(Rejected, match="nested too deeply"):
+        read(b'{"then":[%b]}' % b",".join([b"[" * 100 + b"]" * 100] * 2_000))
+
+
+def test_brackets_in_strings_are_not_nesting() -> None:
+    assert parse_pairs(b'{"a": "%b"}' % (b"[{" * 200_000)) == [(b"a", b"[{" * 200_000)]
+
+
 def test_the_largest_legal_bodies_are_read() -> None:
     """Catches: the preliminary count of items rejects a valid body."""
     put = {"put": "k" * 20, "value": 'a "quoted", value' * 20, "lease": "1f"}

@@ -31,3 +31,10 @@ def test_other_values_are_not_taken_for_hashes() -> None:
         assert type_of(value) == b"string", value
     assert type_of(b'{ "a" : "b" , "c":"d" }') == b"hash"
     assert type_of(None) == b"none"
+
+
+def test_a_value_of_nested_arrays_is_not_decoded(monkeypatch) -> None:
+    fields = {b"[": b'\\"[{' * 2_000}
+    assert decode_hash(encode_hash(fields)) == fields
+    monkeypatch.delattr(json, "loads")
+    assert decode_hash(b'{"a":[%b[]]}' % (b"[[]]," * 2_000)) is None

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Container, Mapping
 
 from vaultdb import limits
 from vaultdb.api.http.protocol import head
@@ -16,6 +17,8 @@ RAW_TYPE = b"application/octet-stream"
 _NO_BODY = "this request takes no body"
 _TRUSTED_SITES = (b"same-origin", b"none")
 """The values of Sec-Fetch-Site for a request from a page that this node served, or from no page at all."""
+_BROWSER = re.compile(rb"Mozilla/5(?!.*(?:PowerShell|compatible))")
+"""Matches the User-Agent of a browser, but not those of the programs that begin theirs in the same way."""
 
 Headers = Mapping[bytes, bytes]
 """The headers of a request, by lower-case name. The values of a repeated header are joined by commas."""
@@ -105,3 +108,24 @@ def reject_cross_site(headers: Headers, action: str = "send write requests to th
     if origin is not None and not hosts.is_origin_of(origin, headers.get(b"host", b"")):
         what = f"Origin: {shown(origin.decode('latin-1'))}"
         raise Forbidden(f"a web page from another site cannot {action} ({what} does not match the Host header)")
+
+
+def is_from_http_page(headers: Headers) -> bool:
+    """Return whether a browser sent the request for a page that may have reached this node through DNS rebinding.
+
+    A certificate rules that out, as behind a proxy that terminates TLS. A browser sends Origin with every write, and
+    Sec-Fetch-Site only over HTTPS or to localhost. A page cannot change these two headers.
+    """
+    if b"origin" in headers:
+        return not headers[b"origin"].startswith(b"https://")
+    return _BROWSER.match(headers.get(b"user-agent", b"")) is not None and b"sec-fetch-site" not in headers
+
+
+def reject_foreign_host(headers: Headers, trusted: Container[str]) -> None:
+    """Raise Forbidden unless the Host header has an IP address or a trusted name."""
+    name = re.sub(r":\d*$", "", headers.get(b"host", b"").decode("latin-1")).lower()
+    if name not in trusted and not hosts.is_address(name.strip("[]")):
+        raise Forbidden(
+            f"the host name {shown(name)} is not trusted; use an IP address, localhost or a host name from the"
+            " configuration, or add this name to the setting api.allowed_hosts"
+        )

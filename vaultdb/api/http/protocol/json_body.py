@@ -43,11 +43,12 @@ Members = tuple[tuple[str, Any], ...]
 """A JSON object as (name, value) pairs, in which a name may repeat. JSON arrays are lists."""
 
 UNCOUNTED_CHARACTERS_MAX = 256 * limits.KIB
-"""Bodies up to this length are parsed without first counting their strings and commas, because parsing them takes a few
-milliseconds at most.
+"""Bodies up to this length are parsed without first counting their strings, commas and brackets, because parsing them
+takes a few milliseconds at most.
 """
 _OPERATION_PARTS = 16
-"""An upper bound of the number of strings and commas in one operation."""
+"""An upper bound of the number of strings and commas in one operation, and also of its arrays and objects."""
+_TOO_DEEP = "the JSON in the request body is nested too deeply"
 
 scan_string: Callable[[str, int], tuple[str, int]] = json.decoder.scanstring  # type: ignore[attr-defined]
 """Parses the JSON string whose content starts at a position. Returns it, and the position after its closing quote."""
@@ -94,7 +95,7 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
     except json.JSONDecodeError as error:
         raise _not_json(error, wanted) from error
     except RecursionError as error:
-        raise BadRequest("the JSON in the request body is nested too deeply") from error
+        raise BadRequest(_TOO_DEEP) from error
     if type(document) is not tuple:
         raise BadRequest(f"the body is {type_name(document)}; it must be {wanted}")
     return document
@@ -110,24 +111,29 @@ def _read(text: str) -> Any:
 
 
 def _check_parts(text: str, operations_max: int) -> None:
-    """Raise TooLarge if a body has more strings and commas than `operations_max` operations can have. This runs before
-    parsing, which could block the event loop for a long time.
+    """Raise TooLarge if a body has more strings and commas than `operations_max` operations can have, or BadRequest if
+    it has more arrays and objects. This runs before parsing, which could take much time and memory.
     """
-    if text.count('"') // 2 + text.count(",") < operations_max * _OPERATION_PARTS:
+    parts_max = operations_max * _OPERATION_PARTS
+    if text.count('"') // 2 + text.count(",") < parts_max and text.count("[") + text.count("{") < parts_max:
         return  # This estimate is faster. It can only be too high, because it includes the contents of strings.
-    position = parts = 0
-    while parts <= operations_max * _OPERATION_PARTS:
+    position = parts = containers = 0
+    while parts <= parts_max:
         greenlets.checkpoint()
         quote = text.find('"', position)
-        parts += 1 + text.count(",", position, quote if quote >= 0 else len(text))
+        between = text[position : quote if quote >= 0 else None]
+        parts += 1 + between.count(",")
+        containers += between.count("[") + between.count("{")
         if quote < 0:
             break
         try:
             _, position = scan_string(text, quote + 1)
         except json.JSONDecodeError:
             break  # the parser will fail here too
-    if parts > operations_max * _OPERATION_PARTS:
+    if parts > parts_max:
         raise too_many_operations(operations_max)
+    if containers > parts_max:
+        raise BadRequest(_TOO_DEEP)
 
 
 def type_name(value: Any) -> str:

@@ -184,6 +184,8 @@ class HttpConnection(asyncio.Protocol):
             self._target = http_head.origin_form(self._target, fields)
         http_head.check(method, version, fields)
         headers = http_head.join_repeated(fields)
+        if self._shared.trusted_hosts is not None and checks.is_from_http_page(headers):
+            checks.reject_foreign_host(headers, self._shared.trusted_hosts)
         if self.load.name is None:
             self.load.rename(headers.get(b"user-agent", b""))
         if self._certificate_auth is not None:

@@ -43,6 +43,8 @@ class HttpServerState(ConnectionSet[C]):
         self.counters = counters
         self.authenticator = authenticator
         self.request_cache = request_cache or RequestCache()
+        self.trusted_hosts: frozenset[str] | None = None
+        """The host names that browsers may use, or None if they may use any."""
         self.unfinished_bytes = 0
         """The total size of the request bodies that are still arriving."""
         self.idle_until_ns = 0
