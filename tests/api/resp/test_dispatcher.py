@@ -440,7 +440,7 @@ def test_a_concurrent_change_causes_a_retry_but_no_lost_update() -> None:
 
 
 def test_a_key_that_others_always_change_ends_with_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("vaultdb.api.resp.txn.optimistic._IMMEDIATE_ATTEMPTS", 1_000)
+    monkeypatch.setattr("vaultdb.api.resp.txn.commits._IMMEDIATE_ATTEMPTS", 1_000)
 
     async def run() -> None:
         client = Client()

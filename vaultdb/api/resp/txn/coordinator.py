@@ -34,7 +34,8 @@ from vaultdb.api.resp.txn.attempt import (
     stored_reply,
 )
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, TxnBuffer, compare_state
-from vaultdb.api.resp.txn.optimistic import ATTEMPTS_MAX, TRY_AGAIN, OptimisticExecutor
+from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN
+from vaultdb.api.resp.txn.optimistic import OptimisticExecutor
 from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import wall_ms

@@ -4,8 +4,7 @@ An attempt reads the keys, executes the commands on a buffer, and commits the ch
 changed meanwhile. After a conflict, the transaction is retried.
 
 Attempts that begin at the same moment form a *round* and share their messages: one read fetches all keys, one message
-passes all scripts to the script process, and one command commits all attempts whose keys are disjoint. If that command
-fails, each attempt commits separately.
+passes all scripts to the script process, and one command commits all attempts whose keys are disjoint (commits.py).
 
 A script that reads an undeclared key runs again with that key. If that happens several times, the script is explored
 (lua/executor.py), so that the number of runs does not grow with the number of keys.
@@ -14,50 +13,32 @@ A script that reads an undeclared key runs again with that key. If that happens 
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable, Sequence
-from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from vaultdb import limits
-from vaultdb.api.auth.rights import MESSAGE_PREFIX
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read_parts
-from vaultdb.api.model.results import ReadValues, Versioned, WriteOutcome, WriteResult
+from vaultdb.api.model.results import ReadValues, Versioned
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefused, MissingData, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
-from vaultdb.api.resp.replies import CommandError, Reply, encode
+from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.attempt import (
     RedisTxn,
     TxnAttempt,
     TxnCallback,
     TxnResult,
-    attempt_key,
-    stored_reply,
     validation_command,
-    with_stored_reply,
 )
 from vaultdb.api.resp.txn.buffer import is_consistent_snapshot, state_of
-from vaultdb.errors import Rejected, Unknown, VaultError
-from vaultdb.kv import commands
+from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN, Committer
 from vaultdb.kv.store import VALUE_FIELD
 
-TRY_AGAIN = "TRYAGAIN"
-"""The code of errors that may not recur on a retry. Redis uses it too."""
-ATTEMPTS_MAX = 64
-_IMMEDIATE_ATTEMPTS = 4
-"""The number of retries without a pause. Later ones back off exponentially, so that one of many competing transactions
-gets through.
-"""
-_BACKOFF_S = 0.001
-_BACKOFF_DOUBLINGS_MAX = 5
-_MERGED_MAX = 64
-"""The maximum number of transactions that commit with one command."""
 _RUNS_PER_EXPLORATION = 5
 """If a script keeps using keys that were not read in advance, every this many reruns one is made a trial run, which
 fetches keys on demand and so finds all of them. The other reruns abort at the first missing key, but they are batched
@@ -71,14 +52,6 @@ run instead.
 _TOO_LARGE = f"ERR the values together exceed the limit of {limits.REDIS_ANSWER_BYTES_MAX} bytes; request fewer keys"
 
 
-class _PendingCommit(NamedTuple):
-    """An executed attempt, with its replies and the command that commits it."""
-
-    attempt: TxnAttempt
-    replies: list[Reply]
-    command: commands.Txn
-
-
 class OptimisticExecutor:
     """Runs optimistic transactions, and retries them until they commit or fail. Those that begin at the same moment
     share their reads and commits.
@@ -90,10 +63,7 @@ class OptimisticExecutor:
         self._script_process = script_process
         self._batcher: TickBatcher | None = None
         self._next_round: list[TxnAttempt] = []
-        self._commits: list[_PendingCommit] = []
-        """The executed transactions whose commits have not been proposed yet."""
-        self._merged_max = _MERGED_MAX
-        """The current limit of transactions per commit command. It shrinks while conflicts are frequent."""
+        self._commits = Committer(self._schedule)
         self._explorations = 0
         """The number of scripts that are in a trial run or waiting for one. A trial run finds all the keys that a
         script uses.
@@ -143,7 +113,7 @@ class OptimisticExecutor:
             return
         found = iter([one for part in parts for one in part.found])
         attempts = [attempt for attempt in attempts if not self._store_values(attempt, found, parts)]
-        self._propose_commits()
+        self._commits.propose()
         if is_script and attempts:
             outcomes: Sequence[JobOutcome | None] = await self._script_process.execute([*map(self._job, attempts)])
         else:
@@ -153,7 +123,7 @@ class OptimisticExecutor:
                 self._handle_outcome(attempt, outcome or attempt.execute(self._count_subscribers), parts)
             except Exception as error:  # noqa: BLE001  one client's bug must not hold up the others
                 attempt.callback(error)
-        self._propose_commits()
+        self._commits.propose()
 
     def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
         """Store the values that were read for a transaction attempt. Return True if the attempt need not be executed:
@@ -181,118 +151,14 @@ class OptimisticExecutor:
         elif isinstance(outcome, MissingData):
             self._spawn(self._fetch_and_rerun(attempt, outcome))
         elif outcome.command is not None or attempt.transaction.idempotency_key is not None:
-            self._commits.append(
-                _PendingCommit(attempt, outcome.replies, outcome.command or validation_command(attempt))
-            )
+            self._commits.add(attempt, outcome.replies, outcome.command or validation_command(attempt))
         elif attempt.read_level is not attempt.transaction.level:
             attempt.read_level, attempt.replies = attempt.transaction.level, outcome.replies
             self._schedule(attempt)
         elif attempt.read_level is not LINEARIZABLE or is_consistent_snapshot(parts):
             attempt.callback(TxnResult(outcome.replies))
         else:  # the values may come from different instants, so validate them through the log
-            self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
-
-    def _propose_commits(self) -> None:
-        """Propose all pending commits. Transactions that have had no conflict so far, and have no keys in common, are
-        merged into one command.
-        """
-        commits, self._commits = self._commits, []
-        merged: list[_PendingCommit] = []
-        keys: set[bytes] = set()
-        for commit in commits:
-            attempt = commit.attempt
-            is_first = (
-                not attempt.conflicts
-                and attempt.transaction.idempotency_key is None
-                and not _message_keys(commit.command)
-            )
-            written_keys = [operation[commands.OP_KEY_FIELD] for operation in commit.command.then]
-            used_keys = [*attempt.keys, *written_keys]  # a blind write changes a key that was not read
-            if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
-                merged.append(commit)
-                keys.update(used_keys)
-            else:
-                self._commit(*commit)
-        try:
-            command = commands.txn(
-                [compare for commit in merged for compare in commit.command.compares],
-                [operation for commit in merged for operation in commit.command.then],
-            )
-        except Rejected:  # there is nothing to merge, or the command is too large
-            self._commit_each(merged)
-        else:
-            merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
-
-    def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[WriteOutcome]) -> None:
-        (outcome,) = outcomes
-        if isinstance(outcome, WriteResult) and outcome.succeeded:
-            self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
-            for attempt, replies, _ in commits:
-                attempt.callback(TxnResult(replies, outcome.revision))
-        elif len(commits) == 1 or isinstance(outcome, Unknown):
-            for attempt, replies, _ in commits:
-                self._on_commit(attempt, replies, outcomes)
-        else:  # the merged command had no effect
-            self._merged_max = max(1, self._merged_max // 2)
-            self._commit_each(commits)
-
-    def _commit_each(self, commits: list[_PendingCommit]) -> None:
-        for commit in commits:
-            self._commit(*commit)
-
-    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
-        """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
-        no read finds them.
-        """
-        transaction, idempotency_key = attempt.transaction, None
-        if transaction.idempotency_key is not None:
-            idempotency_key = attempt_key(transaction.idempotency_key, attempt.conflicts)
-            reply = encode(replies[0], transaction.protocol)
-            if len(reply) > limits.ANSWER_BYTES_MAX:
-                attempt.callback(
-                    CommandError(
-                        f"ERR the reply exceeds the limit of {limits.ANSWER_BYTES_MAX} bytes that can be stored for a "
-                        "retry"
-                    )
-                )
-                return
-            command = with_stored_reply(command, reply)
-        proposal: list[commands.Command] = [command]
-        if sent := _message_keys(command):
-            proposal.append(commands.delete(sent))
-        idempotency_keys = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
-        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), idempotency_keys)
-
-    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[WriteOutcome]) -> None:
-        outcome = outcomes[0]
-        if isinstance(outcome, VaultError):
-            attempt.callback(outcome)
-        elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
-            attempt.callback(TxnResult([reply], outcome.revision))
-        elif outcome.succeeded:
-            attempt.callback(TxnResult(replies, outcome.revision))
-        else:
-            self._retry(attempt)
-
-    def _retry(self, attempt: TxnAttempt) -> None:
-        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
-        attempt.conflicts += 1
-        if attempt.conflicts == ATTEMPTS_MAX:
-            reason = f"the transaction conflicted with other writes {ATTEMPTS_MAX} times, and changed nothing"
-            advice = (
-                ""
-                if attempt.transaction.idempotency_key is None
-                else "; send it again with a new idempotency key or sequence number"
-            )
-            attempt.callback(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
-            return
-        attempt.read_level = attempt.transaction.level
-        attempt.reset()
-        doublings = min(attempt.conflicts - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
-        if doublings > 0:
-            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
-        else:
-            self._schedule(attempt)
+            self._commits.add(attempt, outcome.replies, validation_command(attempt))
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(coroutine)
@@ -390,10 +256,6 @@ def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[byte
             missing = [*missing, *names[start : start + count_max]]
             break
     return [key for key in dict.fromkeys(missing) if key not in attempt.found]
-
-
-def _message_keys(command: commands.Txn) -> list[bytes]:
-    return [key for kind, key, *_ in command.then if kind == commands.PUT and key.startswith(MESSAGE_PREFIX)]
 
 
 async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> list[ReadValues]:

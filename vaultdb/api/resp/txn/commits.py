@@ -1,0 +1,168 @@
+"""Commits the attempts of optimistic transactions, and decides when an attempt is retried after a conflict.
+
+One command commits all attempts of a round whose keys are disjoint. If it fails, each attempt commits separately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from vaultdb import limits
+from vaultdb.api.auth.rights import MESSAGE_PREFIX
+from vaultdb.api.model.results import WriteOutcome, WriteResult
+from vaultdb.api.resp.replies import CommandError, Reply, encode
+from vaultdb.api.resp.txn.attempt import (
+    TxnAttempt,
+    TxnResult,
+    attempt_key,
+    stored_reply,
+    with_stored_reply,
+)
+from vaultdb.errors import Rejected, Unknown, VaultError
+from vaultdb.kv import commands
+
+TRY_AGAIN = "TRYAGAIN"
+"""The code of errors that may not recur on a retry. Redis uses it too."""
+ATTEMPTS_MAX = 64
+_IMMEDIATE_ATTEMPTS = 4
+"""The number of retries without a pause. Later ones back off exponentially, so that one of many competing transactions
+gets through.
+"""
+_BACKOFF_S = 0.001
+_BACKOFF_DOUBLINGS_MAX = 5
+_MERGED_MAX = 64
+"""The maximum number of transactions that commit with one command."""
+
+
+class _PendingCommit(NamedTuple):
+    """An executed attempt, with its replies and the command that commits it."""
+
+    attempt: TxnAttempt
+    replies: list[Reply]
+    command: commands.Txn
+
+
+class Committer:
+    """Proposes the commits of executed attempts, and passes on their outcomes."""
+
+    def __init__(self, schedule: Callable[[TxnAttempt], None]) -> None:
+        """`schedule` executes an attempt again."""
+        self._schedule = schedule
+        self._commits: list[_PendingCommit] = []
+        """The executed transactions whose commits have not been proposed yet."""
+        self._merged_max = _MERGED_MAX
+        """The current limit of transactions per commit command. It shrinks while conflicts are frequent."""
+
+    def add(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
+        """Queue the commit of an executed attempt for the next call of `propose`."""
+        self._commits.append(_PendingCommit(attempt, replies, command))
+
+    def propose(self) -> None:
+        """Propose all pending commits. Transactions that have had no conflict so far, and have no keys in common, are
+        merged into one command.
+        """
+        commits, self._commits = self._commits, []
+        merged: list[_PendingCommit] = []
+        keys: set[bytes] = set()
+        for commit in commits:
+            attempt = commit.attempt
+            is_first = (
+                not attempt.conflicts
+                and attempt.transaction.idempotency_key is None
+                and not _message_keys(commit.command)
+            )
+            written_keys = [operation[commands.OP_KEY_FIELD] for operation in commit.command.then]
+            used_keys = [*attempt.keys, *written_keys]  # a blind write changes a key that was not read
+            if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
+                merged.append(commit)
+                keys.update(used_keys)
+            else:
+                self._commit(*commit)
+        try:
+            command = commands.txn(
+                [compare for commit in merged for compare in commit.command.compares],
+                [operation for commit in merged for operation in commit.command.then],
+            )
+        except Rejected:  # there is nothing to merge, or the command is too large
+            self._commit_each(merged)
+        else:
+            merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
+
+    def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[WriteOutcome]) -> None:
+        (outcome,) = outcomes
+        if isinstance(outcome, WriteResult) and outcome.succeeded:
+            self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
+            for attempt, replies, _ in commits:
+                attempt.callback(TxnResult(replies, outcome.revision))
+        elif len(commits) == 1 or isinstance(outcome, Unknown):
+            for attempt, replies, _ in commits:
+                self._on_commit(attempt, replies, outcomes)
+        else:  # the merged command had no effect
+            self._merged_max = max(1, self._merged_max // 2)
+            self._commit_each(commits)
+
+    def _commit_each(self, commits: list[_PendingCommit]) -> None:
+        for commit in commits:
+            self._commit(*commit)
+
+    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
+        """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
+        no read finds them.
+        """
+        transaction, idempotency_key = attempt.transaction, None
+        if transaction.idempotency_key is not None:
+            idempotency_key = attempt_key(transaction.idempotency_key, attempt.conflicts)
+            reply = encode(replies[0], transaction.protocol)
+            if len(reply) > limits.ANSWER_BYTES_MAX:
+                attempt.callback(
+                    CommandError(
+                        f"ERR the reply exceeds the limit of {limits.ANSWER_BYTES_MAX} bytes that can be stored for a "
+                        "retry"
+                    )
+                )
+                return
+            command = with_stored_reply(command, reply)
+        proposal: list[commands.Command] = [command]
+        if sent := _message_keys(command):
+            proposal.append(commands.delete(sent))
+        idempotency_keys = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
+        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), idempotency_keys)
+
+    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[WriteOutcome]) -> None:
+        outcome = outcomes[0]
+        if isinstance(outcome, VaultError):
+            attempt.callback(outcome)
+        elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
+            attempt.callback(TxnResult([reply], outcome.revision))
+        elif outcome.succeeded:
+            attempt.callback(TxnResult(replies, outcome.revision))
+        else:
+            self.retry(attempt)
+
+    def retry(self, attempt: TxnAttempt) -> None:
+        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
+        attempt.conflicts += 1
+        if attempt.conflicts == ATTEMPTS_MAX:
+            reason = f"the transaction conflicted with other writes {ATTEMPTS_MAX} times, and changed nothing"
+            advice = (
+                ""
+                if attempt.transaction.idempotency_key is None
+                else "; send it again with a new idempotency key or sequence number"
+            )
+            attempt.callback(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
+            return
+        attempt.read_level = attempt.transaction.level
+        attempt.reset()
+        doublings = min(attempt.conflicts - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
+        if doublings > 0:
+            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
+        else:
+            self._schedule(attempt)
+
+
+def _message_keys(command: commands.Txn) -> list[bytes]:
+    return [key for kind, key, *_ in command.then if kind == commands.PUT and key.startswith(MESSAGE_PREFIX)]
