@@ -20,7 +20,7 @@ ROOT = Path(__file__).parent.parent
 BASE = {"decimals", "errors", "limits", "versions"}
 SHARED = {"config", "net", "runtime", *BASE}
 CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", *BASE}
-API = {"kv", "wire", *SHARED}
+API = {"btree", "kv", "wire", *SHARED}
 
 ALLOWED: dict[str, set[str]] = {
     "errors": set(),
@@ -34,7 +34,8 @@ ALLOWED: dict[str, set[str]] = {
     "tls": {"net.tls"},  # this and the next are import paths of earlier releases
     "tokens": {"net.tokens"},
     "raft": BASE,
-    "kv": BASE,
+    "kv": {"btree.links", *BASE},
+    "btree": BASE,
     "wire": {"runtime.clock", *BASE},
     "consensus": {"raft", "wire", *SHARED},
     # A node with a read lease must know which keys an entry may change.

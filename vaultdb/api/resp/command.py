@@ -63,6 +63,10 @@ class RedisCommand:
     """The command's subcommands, if it has any. They then determine its arity, its key positions and its entry in
     COMMAND DOCS.
     """
+    find_keys: Callable[[Arguments], list[bytes]] | None = None
+    """Returns the keys, if their positions depend on the arguments. It must not raise, even for invalid arguments."""
+    blocks: bool = False
+    """Whether the handler may return Blocked."""
     is_queued: bool = True
     """Whether the command is queued after MULTI. EXEC, DISCARD and a few others are executed immediately."""
     runs_alone: bool = False
@@ -89,6 +93,8 @@ class RedisCommand:
         return _matches_arity(self.arity, count)
 
     def keys_of(self, arguments: Arguments) -> list[bytes]:
+        if self.find_keys is not None:
+            return self.find_keys(arguments)
         first, last, step = self.key_positions
         if not first:
             return []
@@ -134,7 +140,7 @@ class KeyCommand(RedisCommand):
 
     def __post_init__(self) -> None:
         RedisCommand.__post_init__(self)
-        if self.plan is None and self.handler is not None and not self.writes and not self.needs_log_time:
+        if self.plan is None and self.handler is not None and not (self.writes or self.needs_log_time or self.blocks):
             self.plan = partial(self._plan_read, self.handler)
 
     def _plan_read(self, handler: KeyHandler, arguments: Arguments) -> ReadPlan | None:

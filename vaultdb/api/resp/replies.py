@@ -14,7 +14,7 @@ The first word of an error is a code for programs:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import (
@@ -32,11 +32,26 @@ from vaultdb.errors import (
 from vaultdb.kv.store import VALUE_FIELD
 
 Reply = Any
-"""A reply before encoding: bytes, int, None, EncodedReply, or a list or dict of these."""
+"""A reply before encoding: bytes, int, float, None, EncodedReply, Blocked, or a list or dict of these."""
 
 
 class EncodedReply(bytes):
     """A reply that is already in wire format."""
+
+
+class SetReply(list[Reply]):
+    """A set in RESP3, and an array in RESP2."""
+
+
+class PairsReply(list[Reply]):
+    """Alternating members and values: an array of pairs in RESP3, and a flat array in RESP2."""
+
+    def nested(self) -> list[Reply]:
+        return [self[index : index + 2] for index in range(0, len(self), 2)]
+
+
+class StreamsReply(PairsReply):
+    """Alternating keys and their entries: a map in RESP3, and an array of pairs in RESP2."""
 
 
 class CommandError(Exception):
@@ -54,6 +69,23 @@ WRONG_PORT_RESPONSE = EncodedReply(
 )
 _NULL = EncodedReply(b"_\r\n")
 
+
+class Blocked(NamedTuple):
+    """The reply of a blocking command that has found nothing yet. It is run again when one of the keys changes."""
+
+    keys: Sequence[bytes]
+    timeout_ms: int
+    """How long the command waits before it replies NULL_ARRAY, or 0 for no limit."""
+    reply: Reply = NULL_ARRAY
+    """The reply inside MULTI and scripts, where nothing waits."""
+    arguments: list[bytes] | None = None
+    """The arguments for later runs, if they differ."""
+    consumes: bool = True
+    """Whether the command removes what it finds, so that the next waiter cannot have it."""
+
+
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+NO_SUCH_KEY = "ERR no such key"
 SYNTAX = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_A_FLOAT = "ERR value is not a valid float"
@@ -82,7 +114,7 @@ def reply_bytes(reply: Reply) -> int:
     """Return the total size of the values in a reply. A value counts each time that it occurs."""
     if isinstance(reply, bytes):
         return max(len(reply), _ELEMENT_BYTES_MIN)
-    if type(reply) is list:
+    if isinstance(reply, list):
         return sum(map(reply_bytes, reply))
     if type(reply) is dict:
         return sum(map(reply_bytes, reply)) + sum(map(reply_bytes, reply.values()))
@@ -194,9 +226,29 @@ def encode(reply: Reply, protocol: int) -> bytes:
         return b":%d\r\n" % reply
     if reply is None:
         return null_reply(protocol)
-    if kind is dict:
-        parts = [encode(part, protocol) for pair in reply.items() for part in pair]
-        head = b"*%d\r\n" % len(parts) if protocol == 2 else b"%%%d\r\n" % len(reply)
-        return head + b"".join(parts)
-    assert kind is list, f"cannot encode {kind} as a Redis reply"
-    return b"*%d\r\n%b" % (len(reply), b"".join([encode(part, protocol) for part in reply]))
+    if kind is float:
+        text = format_double(reply)
+        return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == 2 else b",%b\r\n" % text
+    if kind is Blocked:
+        return encode(reply.reply, protocol)
+    header, parts = split_aggregate(reply, protocol)
+    return header + b"".join([encode(part, protocol) for part in parts])
+
+
+def split_aggregate(reply: Reply, protocol: int) -> tuple[bytes, list[Reply]]:
+    """Return the encoded header of a list or dict, and the replies that follow it."""
+    kind = type(reply)
+    if kind is not list:
+        assert kind in (dict, SetReply, PairsReply, StreamsReply), f"cannot encode {kind} as a Redis reply"
+        if kind is dict:
+            reply = [part for pair in reply.items() for part in pair]
+        if kind is (StreamsReply if protocol == 2 else PairsReply):
+            reply = reply.nested()
+        elif protocol > 2:
+            return b"~%d\r\n" % len(reply) if kind is SetReply else b"%%%d\r\n" % (len(reply) // 2), reply
+    return b"*%d\r\n" % len(reply), reply
+
+
+def format_double(number: float) -> bytes:
+    """Format a score as Redis 7.0 does."""
+    return b"%.17g" % number

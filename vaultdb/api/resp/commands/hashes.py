@@ -10,12 +10,11 @@ from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, KeyHandler
 from vaultdb.api.resp.commands.strings import add_floats, parse_float
 from vaultdb.api.resp.patterns import GlobPattern
-from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, CommandError, Reply, wrong_arity
+from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, WRONG_TYPE, CommandError, Reply, wrong_arity
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
 from vaultdb.kv.hashes import Fields, RedisHash, decode_hash
 
-WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _COUNT_DEFAULT = 10
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
 

@@ -8,7 +8,16 @@ from typing import Any
 
 from lupa import lua51
 
-from vaultdb.api.resp.replies import NULL_ARRAY, EncodedReply, Reply, encode, error
+from vaultdb.api.resp.replies import (
+    NULL_ARRAY,
+    Blocked,
+    EncodedReply,
+    Reply,
+    encode,
+    error,
+    format_double,
+    split_aggregate,
+)
 
 _SCALARS = frozenset({type(None), bool, int, float, bytes})
 _DEPTH_MAX = 100
@@ -35,13 +44,17 @@ def from_reply(reply: Reply, protocol: int) -> object:
         return None if protocol == 3 else False
     if isinstance(reply, EncodedReply):
         return {b"err" if reply.startswith(b"-") else b"ok": reply[1:-2]}
-    if isinstance(reply, dict):
-        if protocol == 3:
-            return {b"map": {key: from_reply(item, protocol) for key, item in reply.items()}}
-        reply = [part for pair in reply.items() for part in pair]
-    if isinstance(reply, list):
-        return [from_reply(item, protocol) for item in reply]
-    return reply
+    if type(reply) is float:
+        return {b"double": reply} if protocol == 3 else format_double(reply)
+    if type(reply) is Blocked:
+        return from_reply(reply.reply, protocol)
+    if not isinstance(reply, (list, dict)):
+        return reply
+    header, parts = split_aggregate(reply, protocol)
+    items = [part if type(part) is bytes else from_reply(part, protocol) for part in parts]
+    if header.startswith(b"%"):
+        return {b"map": dict(zip(items[::2], items[1::2], strict=True))}
+    return {b"set": dict.fromkeys(items, True)} if header.startswith(b"~") else items
 
 
 def format_number(number: float) -> bytes:

@@ -1,0 +1,120 @@
+"""The tree behaves like a list or a sorted dict, leaves no page behind, and touches few pages."""
+
+import random
+from bisect import bisect_left
+
+import pytest
+
+from tests.btree.store import PageStore, use_tiny_pages
+from vaultdb.btree.collection import Collection
+
+
+def change_list(rng, tree, model):
+    rank = rng.choice([0, len(model), rng.randint(0, len(model))])
+    values = [rng.randbytes(rng.choice([0, 2, 5, 40])) for _ in range(rng.choice([1, 1, 1, 20]))]
+    if rank < len(model) and rng.random() < 0.3:
+        tree.assign(rank, values[0])
+        model[rank] = b"", values[0]
+    else:
+        tree.insert(rank, values)
+        model[rank:rank] = [(b"", value) for value in values]
+
+
+def change_map(rng, tree, model):
+    mapping = dict(model)
+    for key in tree.prefetched([bytes(rng.choices(b"\0ab\xff", k=rng.randrange(7))) for _ in range(8)]):
+        assert (tree.get(key), tree.rank(key)) == (mapping.get(key), bisect_left(sorted(mapping), key))
+        if rng.random() < 0.3:
+            assert tree.delete(key) == mapping.pop(key, None)
+        else:
+            value = rng.randbytes(rng.choice([0, 1, 1, 40]))
+            assert tree.put(key, value) == mapping.get(key)
+            mapping[key] = value
+    model[:] = sorted(mapping.items())
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("change", [change_list, change_map])
+def test_random_changes_match_a_model(monkeypatch, change, seed):
+    use_tiny_pages(monkeypatch)
+    rng, store, model = random.Random(seed), PageStore(), []
+    collection = Collection.new("hash", store)
+    for _ in range(400):
+        original, before, collection = collection, list(model), collection.fork()
+        (tree,) = collection.trees
+        start, stop = sorted(rng.choice([0, len(model), *rng.choices(range(len(model) + 1), k=4)]) for _ in "ab")
+        assert list(tree.items(start, stop, reverse=True)) == model[start:stop][::-1]
+        assert tree.size_between(start, stop) == sum(len(key + value) + 4 for key, value in model[start:stop])
+        if rng.random() < 0.1:
+            tree.remove(start, stop)
+            del model[start:stop]
+        elif start < len(model) and rng.random() < 0.3:
+            assert tree.at(start) == tree.pop(start) == model.pop(start)
+        else:
+            change(rng, tree, model)
+        assert list(original.trees[0].items()) == before
+        assert len(collection) == len(model)
+        if rng.random() < 0.3:
+            collection = store.commit(collection)
+
+
+@pytest.fixture
+def store():
+    return PageStore()
+
+
+def large_map(store, count=30_000):
+    collection = Collection.new("hash", store)
+    collection.trees[0].extend([b"%06d" % number for number in range(count)], [bytes(100)] * count)
+    return store.commit(collection)
+
+
+def test_a_range_is_removed_without_reading_it(store):
+    collection = large_map(store)
+    collection.trees[0].remove(3, 29_997)
+    assert store.loaded < 30 < 1_000 < len(store.rows)
+    assert len(store.commit(collection)) == 6
+    assert len(store.rows) <= 6
+
+
+def test_scattered_keys_are_fetched_one_level_at_a_time(store):
+    (tree,) = large_map(store).trees
+    list(tree.prefetched([b"%06d" % number for number in range(0, 30_000, 150)]))
+    assert store.calls == tree.root.height
+
+
+def test_sparse_leaves_are_merged(store):
+    collection = large_map(store, 2_000)
+    for number in random.Random(0).sample(range(2_000), 1_900):
+        collection.trees[0].delete(b"%06d" % number)
+    store.commit(collection)
+    assert len(store.rows) < 20
+
+
+@pytest.mark.parametrize("at_end", [False, True])
+def test_pushes_leave_full_pages_and_write_one_path(store, at_end):
+    collection = Collection.new("list", store)
+    for length in range(2_001):
+        collection.trees[0].insert(length * at_end, [bytes(98)])
+    collection = store.commit(collection)
+    assert len(store.rows) == 101 + 4
+    collection.trees[0].insert(2_001 * at_end, [b"x"])
+    assert len(collection.changes(store.new_name).pages) == 2
+
+
+@pytest.mark.parametrize("count", [1, 40])
+def test_large_members_stay_out_of_the_root(store, count):
+    collection = Collection.new("set", store)
+    for number in range(count):
+        collection.trees[0].put(b"%d" % number + bytes(100_000))
+    assert len(collection.changes(store.new_name).root) < 1_000
+
+
+def test_the_stored_format(monkeypatch, store):
+    use_tiny_pages(monkeypatch)
+    collection = Collection.new("set", store)
+    collection.trees[0].extend([b"a" * 20, b"b" * 20], [b"", b""])
+    changes = collection.changes(iter([b"1" * 12, b"2" * 12]).__next__)
+    top = b"\x94\x01\x92\xc4\x00\xc4\x01b\x92\x01\x01\x92\x18\x18"
+    assert changes.root == b"\0\0\0\x02" + b"1" * 12 + b"2" * 12 + b"\x93\xa3set\xc4\x00\x91" + top
+    assert changes.pages[0][1] == b"\0\0\0\0\x93\x00\x91\xc4\x14" + b"a" * 20 + b"\x01"
