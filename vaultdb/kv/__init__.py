@@ -7,6 +7,7 @@ Start with `machine`, which applies committed entries. The other modules are its
     store, failures               the interface to storage, the results of commands, and their error codes
     transactions                  commands that read before they write
     tapes                         the numbers of appended entries
+    pages, page_table             the stored form of collections, and the ownership and removal of their pages
     leases, deadlines, expiry     keys with a limited lifetime
     deduplication, sessions       exactly-once writes; `put_runs` is their fast path
     budget                        limits on the work of all commands of one entry

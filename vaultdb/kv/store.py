@@ -12,15 +12,31 @@ REFUSED = 1
 FAILED = 2
 """The outcome of a command that changed nothing because one of its conditions did not hold."""
 
-Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
+Versioned = tuple[bytes, int] | tuple[bytes, int, int, int] | tuple[bytes, int, int, int, bytes]
 """A stored value: (value, revision), or (value, revision, deadline_ms, lease) for a key that expires.
 
 Either `deadline_ms` or `lease` is 0. It is a plain tuple for speed, because every read and write of a key creates such
 a value. It reaches the api as a list.
+
+A collection (pages.py) is (summary, revision, deadline_ms, lease, root). Both `deadline_ms` and `lease` may then be 0.
 """
 VALUE_FIELD: Final = 0
 REVISION_FIELD: Final = 1
-"""The positions of the value and the revision in a Versioned."""
+ROOT_FIELD: Final = 4
+"""The positions of the fields in a Versioned."""
+COLLECTION_FIELDS: Final = 5
+"""The length of a Versioned that is a collection."""
+
+
+def root_of(versioned: Sequence[Any] | None) -> bytes:
+    """Return the root of a collection, or b"" for any other value and for a missing key."""
+    return versioned[ROOT_FIELD] if versioned is not None and len(versioned) == COLLECTION_FIELDS else b""
+
+
+def stored_bytes(versioned: Sequence[Any]) -> int:
+    """Return the size of a value, including the root of a collection."""
+    return len(versioned[VALUE_FIELD]) + (len(versioned[ROOT_FIELD]) if len(versioned) == COLLECTION_FIELDS else 0)
+
 
 Changes = dict[bytes, Versioned | None]
 """The new value of each key that a write changes; None removes it."""
