@@ -19,6 +19,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec.structs import astuple
+
 from tests.consensus.cluster import PAYLOAD, Cluster, Member
 from vaultdb.config import LoggingSettings
 from vaultdb.consensus.members.administration import TRANSFER
@@ -27,7 +29,6 @@ from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import unpack
 
 Item_ = TypeVar("Item_")
 
@@ -70,7 +71,7 @@ class ChaosMember(Member):
         self.reachable = set()
         for other in self.cluster.members:
             other.reachable.discard(self.node.id)
-        self._report_from_storage(ipc.SUBSCRIBE)
+        self._report_from_storage(ipc.Subscribe)
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
         if peer not in self.connected:
@@ -95,22 +96,22 @@ class ChaosMember(Member):
         """Apply some of the streamed entries, and occasionally report the applied index."""
         if self.subscribe_due:
             self.subscribe_due = False
-            self._report_from_storage(ipc.SUBSCRIBE)
+            self._report_from_storage(ipc.Subscribe)
         for _ in range(min(len(self.stream), self.cluster.rng.randrange(6))):
-            _, instance_id, first, payloads = unpack(self.stream.popleft())
+            instance_id, first, payloads = astuple(ipc.decode(self.stream.popleft()))
             if instance_id != self.instance_id:
                 continue
             if first > self.applied + 1:
-                self._report_from_storage(ipc.SUBSCRIBE)
+                self._report_from_storage(ipc.Subscribe)
                 continue
             for index, payload in enumerate(payloads, first):
                 assert self.entries.setdefault(index, payload) == payload, f"entry {index} has two contents"
                 self.applied = max(self.applied, index)
         if self.cluster.rng.random() < 0.2:
-            self._report_from_storage(ipc.APPLIED)
+            self._report_from_storage(ipc.Applied)
 
-    def _report_from_storage(self, kind: int) -> None:
-        self.driver.on_storage([kind, self.instance_id, self.applied, 0, 0, 0])
+    def _report_from_storage(self, kind: type[ipc.Position]) -> None:
+        self.driver.on_storage(kind(self.instance_id, self.applied, 0, 0, 0))
 
     def take_turn(self, *, is_first: bool) -> None:
         if is_first:
@@ -227,8 +228,8 @@ class Run:
         self.batches += 1
         now_ns = self.cluster.now_ns
         deadline_ns = now_ns + 5 * NS_PER_S
-        member.driver.on_api([ipc.PROPOSE, 1, self.batches, deadline_ns, queued, PAYLOAD], now_ns)
-        member.driver.on_api([ipc.READ_INDEX, 1, -self.batches, deadline_ns, -1], now_ns)
+        member.driver.on_api(ipc.Propose(1, self.batches, deadline_ns, queued, PAYLOAD), now_ns)
+        member.driver.on_api(ipc.ReadIndex(1, -self.batches, deadline_ns, -1), now_ns)
         return self.batches
 
     def disturb(self, tick: int) -> None:
@@ -275,14 +276,14 @@ class Run:
         for member, batch in submitted:
             who = f"phase {phase}, node {member.node.id}, {member.raft.role.value} in term {member.raft.term}"
             assert (member.node.id, batch) in member.committed_batches(), f"{who}: a write is stuck"
-            assert [a[0] for a in member.answers_to(-batch)] == [ipc.READ_STATE], f"{who}: a read is stuck"
+            assert [type(a) for a in member.answers_to(-batch)] == [ipc.ReadState], f"{who}: a read is stuck"
 
     def assert_outcomes(self) -> int:
         members = self.cluster.members
         sequences = [member.committed_batches() for member in members]
         assert all(sequence == sequences[0] for sequence in sequences), "the nodes applied different sequences"
         assert len(set(sequences[0])) == len(sequences[0]), "a proposal was committed twice"
-        refused = {(m.node.id, answer[2]) for m in members for answer in m.answers if answer[0] == ipc.REJECTED}
+        refused = {(m.node.id, answer.batch) for m in members for answer in m.answers if type(answer) is ipc.Rejected}
         assert not refused & set(sequences[0]), "a refused proposal was committed"
         return len(sequences[0])
 

@@ -11,6 +11,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from msgspec.structs import astuple
+
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.consensus.driver import Driver, RandomIds
 from vaultdb.consensus.interfaces import DriverInterfaces, SnapshotReceiving, SnapshotSending
@@ -49,10 +51,10 @@ def config(nodes: int, data_dir: Path) -> Config:
 class Inbox:
     """A fake api process that records the messages it receives."""
 
-    answers: list[list[Any]]
+    answers: list[ipc.ToApi]
 
     def send(self, message: bytes) -> bool:
-        self.answers.append(unpack(message))
+        self.answers.append(ipc.decode(message))
         return True
 
 
@@ -103,7 +105,7 @@ class Member:
     raft: RaftNode = field(init=False)
     log: WriteAheadLog = field(init=False)
     tail: LogTail = field(init=False)
-    answers: list[list[Any]] = field(default_factory=list)
+    answers: list[ipc.ToApi] = field(default_factory=list)
     """All messages sent to the api, across restarts of the process."""
     entries: dict[int, bytes] = field(default_factory=dict)
     """The payloads sent to storage, by index. An index must never get two different payloads."""
@@ -178,7 +180,7 @@ class Member:
             if other.is_up and other is not self:
                 other.reachable.add(self.node.id)
                 other.new_connections.append(self.node.id)
-        self.driver.on_storage([ipc.SUBSCRIBE, 1, max(self.entries, default=0), 0, *self.clock_and_due()])
+        self.driver.on_storage(ipc.Subscribe(1, max(self.entries, default=0), 0, *self.clock_and_due()))
 
     def free_bytes(self) -> int:
         return self.disk_free_bytes
@@ -258,7 +260,7 @@ class Member:
         return self.disk_busy_ms
 
     def storage_send(self, message: bytes) -> bool:
-        _, _, first, payloads = unpack(message)
+        _, first, payloads = astuple(ipc.decode(message))
         shown = self.shown_index()
         assert shown is None or first + len(payloads) - 1 <= shown, "storage may answer a write before the api knows"
         for index, payload in enumerate(payloads, first):
@@ -268,13 +270,13 @@ class Member:
     # Methods that the tests call.
 
     def propose(self, batch: int, *, queued: bool = False, payload: bytes = PAYLOAD) -> None:
-        self.driver.on_api([ipc.PROPOSE, 1, batch, FAR_NS, queued, payload], self.cluster.now_ns)
+        self.driver.on_api(ipc.Propose(1, batch, FAR_NS, queued, payload), self.cluster.now_ns)
 
     def submit_read(self, batch: int, max_staleness_ms: int = -1) -> None:
-        self.driver.on_api([ipc.READ_INDEX, 1, batch, FAR_NS, max_staleness_ms], self.cluster.now_ns)
+        self.driver.on_api(ipc.ReadIndex(1, batch, FAR_NS, max_staleness_ms), self.cluster.now_ns)
 
-    def answers_to(self, batch: int) -> list[list[Any]]:
-        return [answer for answer in self.answers if answer[2] == batch]
+    def answers_to(self, batch: int) -> list[ipc.ToApi]:
+        return [answer for answer in self.answers if answer.batch == batch]
 
     def sync(self) -> None:
         if self.sync_ms and self.writes:
@@ -299,7 +301,7 @@ class Member:
             if self.applies and self.entries:
                 applied = max(self.entries)
                 flushed = applied if self.flushed is None else self.flushed
-                self.driver.on_storage([ipc.APPLIED, 1, applied, flushed, *self.clock_and_due()])
+                self.driver.on_storage(ipc.Applied(1, applied, flushed, *self.clock_and_due()))
 
     def clock_and_due(self) -> tuple[int, int]:
         """Return the log time and the time of the next expiry, as storage reports them."""
@@ -313,7 +315,7 @@ class Member:
 
     def administer(self, batch: int, operation: str, argument: Any = None) -> None:
         now_ns = self.cluster.now_ns
-        self.driver.on_api([ipc.ADMIN, 1, batch, now_ns + 5_000 * NS_PER_MS, operation, argument], now_ns)
+        self.driver.on_api(ipc.Admin(1, batch, now_ns + 5_000 * NS_PER_MS, operation, argument), now_ns)
 
     def receive(self, frame: bytes) -> None:
         self.driver.on_frame(decode(frame), self.cluster.now_ns)

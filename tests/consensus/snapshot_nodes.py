@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import zmq
+from msgspec.structs import astuple
 
 from bench.harness.ports import free_ports
 from vaultdb import limits
@@ -29,7 +30,6 @@ from vaultdb.runtime import checkpoint
 from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import unpack
 from vaultdb.wire.sockets import Context, SocketPoller
 
 SENDER, RECEIVER = 0, 1
@@ -65,12 +65,12 @@ class Node:
         self.keys = load_peer_keys(self.node)
         self.bus = PeerBus(self.context, self.node, self.waiter, self.peer_names, self.keys)
         self.sender = introduction(me, random.getrandbits(60))
-        self.to_storage: list[list[Any]] = []
+        self.to_storage: list[ipc.Message] = []
         peer = self.node.peers[0]
         self.bus.set_members({peer.id: (PeerAddress(PEER_HOST, peer.peer_port),)}, self.sender)
 
     def send_to_storage(self, message: bytes) -> bool:
-        self.to_storage.append(unpack(message))
+        self.to_storage.append(ipc.decode(message))
         return True
 
     def turn(self) -> None:
@@ -133,7 +133,9 @@ class SendingNode(Node):
 
     def answer_checkpoint(self, index: int, files: dict[str, bytes]) -> Path:
         """Simulate storage by creating the most recently requested checkpoint."""
-        _, instance_id, batch, name = next(order for order in reversed(self.to_storage) if order[0] == ipc.CHECKPOINT)
+        instance_id, batch, name = astuple(
+            next(order for order in reversed(self.to_storage) if type(order) is ipc.Checkpoint)
+        )
         path: Path = self.node.checkpoints_dir / name
         path.mkdir(parents=True)
         for file, data in files.items():

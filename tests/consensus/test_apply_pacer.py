@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec.structs import astuple
+
 from vaultdb.consensus.apply_pacer import APPLY_DELAY_NS, ApplyPacer
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import Entry, EntryKind
-from vaultdb.wire.codec import unpack
+from vaultdb.wire import ipc
 
 
 def entries(first: int, bytes_max: int) -> list[Entry]:
@@ -22,7 +24,7 @@ class PacerHarness:
         self.steps = ApplyPacer(self.storage, lambda: self.is_read)
 
     def _send(self, message: bytes) -> bool:
-        _, _, first_index, payloads = unpack(message)
+        _, first_index, payloads = astuple(ipc.decode(message))
         self.sent.append(first_index + len(payloads) - 1)
         return True
 

@@ -63,7 +63,7 @@ def kinds(item: PeerItem | None) -> list[tuple[int, int]]:
 
 
 def refusals(member: Member, batch: int) -> list[str]:
-    return [answer[3] for answer in member.answers_to(batch) if answer[0] == ipc.REJECTED]
+    return [answer.code for answer in member.answers_to(batch) if type(answer) is ipc.Rejected]
 
 
 def test_a_leader_with_a_full_disk_transfers_leadership(cluster: Cluster) -> None:
@@ -109,7 +109,7 @@ def test_with_all_disks_full_writes_are_refused_and_reads_continue(cluster: Clus
     second = cluster.elect()
     second.submit_read(3)
     cluster.run(300)
-    assert [answer[0] for answer in second.answers_to(3)] == [ipc.READ_STATE]
+    assert [type(answer) for answer in second.answers_to(3)] == [ipc.ReadState]
     for member in cluster.members:
         member.disk_free_bytes = 2 * RESERVE
     first.start()
@@ -338,7 +338,7 @@ def test_reads_continue_after_a_leader_change_among_full_nodes(cluster: Cluster)
     cluster.until(lambda: cluster.leader() is leader)
     leader.submit_read(9)
     cluster.run(500)
-    assert [answer[0] for answer in leader.answers_to(9)] == [ipc.READ_STATE]
+    assert [type(answer) for answer in leader.answers_to(9)] == [ipc.ReadState]
     assert leader.raft.commit_index > last_index
 
 
@@ -361,8 +361,7 @@ def test_reads_continue_on_the_first_node_to_see_the_full_disk(cluster: Cluster)
     cluster.until(lambda: first.committed_batches() == leader.committed_batches())
     first.submit_read(2)
     cluster.run(100)
-    [[kind, _, _, index, _]] = first.answers_to(2)
-    assert kind == ipc.READ_STATE
+    [index] = [answer.index for answer in first.answers_to(2)]
     assert index <= max(first.entries)
 
 
@@ -378,12 +377,12 @@ def test_a_full_node_that_falls_behind_reports_it_immediately(cluster: Cluster) 
     full.submit_read(3, max_staleness_ms=500)
     cluster.run(100)
     assert (refusals(full, 2), refusals(full, 3)) == (["unavailable"], ["too_stale"])
-    assert "the disk of node" in full.answers_to(2)[0][4]
+    assert "the disk of node" in full.answers_to(2)[0].message
     full.disk_free_bytes = 2 * RESERVE
     cluster.until(lambda: full.committed_batches() == leader.committed_batches())
     full.submit_read(4)
     cluster.run(100)
-    assert [answer[0] for answer in full.answers_to(4)] == [ipc.READ_STATE]
+    assert [type(answer) for answer in full.answers_to(4)] == [ipc.ReadState]
 
 
 def test_each_node_uses_only_its_share_of_space_between_disk_checks(cluster: Cluster) -> None:

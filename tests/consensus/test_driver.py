@@ -79,9 +79,9 @@ def test_without_a_quorum_proposals_and_reads_are_refused_in_bounded_time(cluste
     cluster.run(1600)
     for batch in (1, 2):
         [answer] = leader.answers_to(batch)
-        assert answer[0] == ipc.REJECTED
-        assert answer[3] == "unavailable"
-        assert "no quorum: 1 of 3" in answer[4]
+        assert type(answer) is ipc.Rejected
+        assert answer.code == "unavailable"
+        assert "no quorum: 1 of 3" in answer.message
     for member in cluster.members:
         if member is not leader:
             member.start()
@@ -97,8 +97,8 @@ def test_a_node_without_leader_contact_reports_what_to_do(cluster: Cluster) -> N
     stranger.submit_read(1)
     cluster.run(1600)
     [answer] = stranger.answers_to(1)
-    assert answer[3] == "unavailable"
-    assert "no leader is replicating to it" in answer[4]
+    assert answer.code == "unavailable"
+    assert "no leader is replicating to it" in answer.message
 
 
 def test_a_proposal_lost_with_its_leader_is_sent_to_the_next_one_exactly_once(cluster: Cluster) -> None:
@@ -290,8 +290,8 @@ def test_a_single_node_reports_a_hung_disk(tmp_path: Path) -> None:
     leader.propose(1)
     cluster.run(1600)
     [answer] = leader.answers_to(1)
-    assert answer[3] == "unavailable"
-    assert answer[4] == "the disk of node0 takes 2000 ms per sync"
+    assert answer.code == "unavailable"
+    assert answer.message == "the disk of node0 takes 2000 ms per sync"
     assert leader.raft.last_index == before
     cluster.close()
 
@@ -306,7 +306,7 @@ def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluste
         cluster.step()
     waiting = sum(len(entry.payload) for write in leader.writes for entry in write.entries)
     assert waiting <= limits.UNCOMMITTED_BYTES_MAX + 2 * limits.MIB
-    assert {answer[3] for answer in leader.answers if answer[0] == ipc.REJECTED} == {"busy"}
+    assert {answer.code for answer in leader.answers if type(answer) is ipc.Rejected} == {"busy"}
 
 
 def test_unavailable_storage_does_not_grow_the_logs_memory(tmp_path: Path) -> None:
@@ -386,11 +386,11 @@ def test_queued_is_answered_before_commit_while_the_queue_has_room(cluster: Clus
     for batch in range(6):
         leader.propose(batch, queued=True, payload=big)
         leader.turn()
-    assert [leader.answers_to(batch)[0][3] for batch in range(6)] == [True, True, True, False, False, False]
+    assert [leader.answers_to(batch)[0].accepted for batch in range(6)] == [True, True, True, False, False, False]
     cluster.run(300)
     follower.propose(10, queued=True)
     cluster.run(100)
-    assert follower.answers_to(10) == [[ipc.QUEUED, 1, 10, True]]
+    assert follower.answers_to(10) == [ipc.Queued(1, 10, True)]
     assert len(follower.committed_batches()) == 7
 
 
@@ -402,7 +402,7 @@ def test_a_leader_with_too_much_uncommitted_says_busy(cluster: Cluster) -> None:
     for batch in range(30):
         leader.propose(batch, payload=big)
         leader.turn()
-    codes = {answer[3] for answer in leader.answers if answer[0] == ipc.REJECTED}
+    codes = {answer.code for answer in leader.answers if type(answer) is ipc.Rejected}
     assert codes == {"busy"}
     assert leader.raft.uncommitted_bytes <= limits.UNCOMMITTED_BYTES_MAX + len(big)
 
@@ -414,9 +414,9 @@ def test_reads_of_a_follower_get_an_index_that_covers_every_acknowledged_write(c
     cluster.run(100)
     follower.submit_read(2)
     cluster.run(100)
-    [[kind, _, _, index, age_ms]] = follower.answers_to(2)
-    assert (kind, age_ms) == (ipc.READ_STATE, 0)
-    assert index >= max(index for index, payload in follower.entries.items() if payload)
+    [answer] = follower.answers_to(2)
+    assert answer.age_ms == 0
+    assert answer.index >= max(index for index, payload in follower.entries.items() if payload)
 
 
 def test_a_lease_answers_reads_without_a_round_and_a_suspended_machine_has_none(cluster: Cluster) -> None:
@@ -431,13 +431,13 @@ def test_a_lease_answers_reads_without_a_round_and_a_suspended_machine_has_none(
     assert leader.driver.status()["has_lease"]
     leader.submit_read(50)
     leader.turn()
-    assert [answer[0] for answer in leader.answers_to(50)] == [ipc.READ_STATE]
+    assert [type(answer) for answer in leader.answers_to(50)] == [ipc.ReadState]
     leader.boot_offset_ns = 10_000 * NS_PER_MS
     leader.submit_read(51)
     leader.turn()
     assert leader.answers_to(51) == []
     cluster.run(200)
-    assert [answer[0] for answer in leader.answers_to(51)] == [ipc.READ_STATE]
+    assert [type(answer) for answer in leader.answers_to(51)] == [ipc.ReadState]
 
 
 def test_the_log_is_cut_once_every_member_has_it_and_storage_made_it_durable(cluster: Cluster) -> None:
@@ -465,11 +465,11 @@ def test_the_log_is_cut_once_every_member_has_it_and_storage_made_it_durable(clu
 
 def test_storage_that_holds_what_the_log_lacks_is_refused(cluster: Cluster) -> None:
     with pytest.raises(CorruptData, match="the database is at log index 99"):
-        cluster.members[0].driver.on_storage([ipc.SUBSCRIBE, 1, 99, 99, 0, 0])
+        cluster.members[0].driver.on_storage(ipc.Subscribe(1, 99, 99, 0, 0))
 
 
-@pytest.mark.parametrize("message", [[], [99], [ipc.PROPOSE, 1, 2], "text", None, [ipc.READ_INDEX, "a", 1, 2]])
-def test_invalid_messages_from_local_processes_are_bad_requests(cluster: Cluster, message: list[object]) -> None:
+@pytest.mark.parametrize("message", [ipc.Entries(1, 1, []), ipc.Queued(1, 1, True)])
+def test_invalid_messages_from_local_processes_are_bad_requests(cluster: Cluster, message: ipc.Message) -> None:
     with pytest.raises(BadRequest):
         cluster.members[0].driver.on_api(message, 0)
     with pytest.raises(BadRequest):
@@ -516,7 +516,9 @@ def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: P
     sequences = [member.committed_batches() for member in cluster.members]
     assert all(sequence == sequences[0] for sequence in sequences)
     assert len(set(sequences[0])) == len(sequences[0]), "a proposal was committed twice"
-    refused = {(m.node.id, answer[2]) for m in cluster.members for answer in m.answers if answer[0] == ipc.REJECTED}
+    refused = {
+        (m.node.id, answer.batch) for m in cluster.members for answer in m.answers if type(answer) is ipc.Rejected
+    }
     assert not refused & set(sequences[0]), "a refused proposal was committed"
     assert len(sequences[0]) > 100
     if seed % 3 == 0:

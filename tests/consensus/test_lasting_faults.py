@@ -164,4 +164,4 @@ def test_no_membership_change_is_suggested_after_a_majority_was_wiped(tmp_path: 
         leader.propose(7)
         cluster.until(lambda: bool(leader.answers_to(7)))
         [answer] = leader.answers_to(7)
-        assert "a majority of the voters has lost its data; use `vaultdb recover`" in answer[4]
+        assert "a majority of the voters has lost its data; use `vaultdb recover`" in answer.message

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import unpack
 
 LOG = [Entry(1, index, EntryKind.NOOP if index == 1 else EntryKind.COMMAND, b"p" * 100) for index in range(1, 101)]
 
@@ -19,16 +16,16 @@ def entries(first: int, bytes_max: int) -> list[Entry]:
 class Storage:
     def __init__(self) -> None:
         self.is_there = True
-        self.received: list[list[Any]] = []
+        self.received: list[ipc.Entries] = []
 
     def send(self, message: bytes) -> bool:
         if self.is_there:
-            self.received.append(unpack(message))
+            self.received.append(ipc.decode(message))
         return self.is_there
 
     @property
     def indexes(self) -> list[int]:
-        return [first + n for _, _, first, payloads in self.received for n in range(len(payloads))]
+        return [sent.first_index + n for sent in self.received for n in range(len(sent.payloads))]
 
 
 def test_nothing_is_sent_before_storage_subscribes() -> None:
@@ -45,7 +42,7 @@ def test_committed_entries_are_sent_in_order_from_storages_position() -> None:
     stream.pump(60, entries)
     stream.pump(100, entries)
     assert storage.indexes == list(range(11, 101))
-    assert {(kind, instance_id) for kind, instance_id, *_ in storage.received} == {(ipc.ENTRIES, 9)}
+    assert {sent.instance_id for sent in storage.received} == {9}
 
 
 def test_a_noop_travels_as_an_empty_payload() -> None:
@@ -53,7 +50,7 @@ def test_a_noop_travels_as_an_empty_payload() -> None:
     stream = StorageStream(storage.send)
     stream.subscribed(9, 0, 0)
     stream.pump(2, entries)
-    assert [payload for *_, payloads in storage.received for payload in payloads][:2] == [b"", b"p" * 100]
+    assert [payload for sent in storage.received for payload in sent.payloads][:2] == [b"", b"p" * 100]
 
 
 def test_the_window_bounds_unapplied_entries_and_reports_reopen_it() -> None:

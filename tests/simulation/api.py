@@ -11,7 +11,6 @@ from tests.simulation.world import NodeClock, World
 from vaultdb.api.gateway.reads import UNCOMMITTED_WAIT_NS
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
 
 _LOCAL_MS = (0.05, 0.5)
@@ -34,7 +33,7 @@ ADMIN = "done"
 
 
 class Pending(NamedTuple):
-    kind: int
+    kind: type[ipc.Numbered]
     key: int
     done: Done
 
@@ -42,7 +41,7 @@ class Pending(NamedTuple):
 class LocalProcesses(Protocol):
     """The other processes of the node."""
 
-    def send_to_driver(self, message: list[Any]) -> None: ...
+    def send_to_driver(self, message: ipc.Message) -> None: ...
 
     def read_storage(self, min_index: int, key: int, answer: Callable[[int, int], None]) -> None: ...
 
@@ -81,7 +80,7 @@ class SimulatedApi:
         self.is_dead = False
 
     def write(self, payload: bytes, *, queued: bool, timeout_ms: float, done: Done) -> None:
-        self._submit(ipc.PROPOSE, 0, done, timeout_ms, queued, payload)
+        self._submit(ipc.Propose, 0, done, timeout_ms, queued, payload)
 
     def read(self, key: int, *, timeout_ms: float, done: Done) -> None:
         now_ns = self._clock.now_ns()
@@ -93,12 +92,12 @@ class SimulatedApi:
                 self._read_by_lease(key, index, timeout_ms, done)
                 return
         self._next_request_ns = now_ns + _REQUEST_INTERVAL_NS
-        self._submit(ipc.READ_INDEX, key, done, timeout_ms, -1)
+        self._submit(ipc.ReadIndex, key, done, timeout_ms, -1)
 
     def _read_by_lease(self, key: int, index: int, timeout_ms: float, done: Done) -> None:
         self.leased_total += 1
         self._batches += 1
-        self._pending[self._batches] = Pending(ipc.READ_INDEX, key, done)
+        self._pending[self._batches] = Pending(ipc.ReadIndex, key, done)
         value, applied = self._neighbours.cached(key)
         found = [(b"", 1) if value else None]
         if self._wants_lease and applied < index and self._lease.are_current([key_bytes(key)], found, applied):
@@ -112,36 +111,36 @@ class SimulatedApi:
 
     def _retry(self, batch: int, timeout_ms: float) -> None:
         if (pending := self._pending.pop(batch, None)) is not None and not self.is_dead:
-            self._submit(ipc.READ_INDEX, pending.key, pending.done, timeout_ms, -1)
+            self._submit(ipc.ReadIndex, pending.key, pending.done, timeout_ms, -1)
 
     def administer(self, operation: str, argument: Any, *, timeout_ms: float, done: Done) -> None:
-        self._submit(ipc.ADMIN, 0, done, timeout_ms, operation, argument)
+        self._submit(ipc.Admin, 0, done, timeout_ms, operation, argument)
 
-    def _submit(self, kind: int, key: int, done: Done, timeout_ms: float, *rest: Any) -> None:
+    def _submit(self, kind: type[ipc.Numbered], key: int, done: Done, timeout_ms: float, *rest: Any) -> None:
         self._batches += 1
         self._pending[self._batches] = Pending(kind, key, done)
         deadline_ns = self._clock.now_ns() + int(timeout_ms * NS_PER_MS)
-        self._neighbours.send_to_driver([kind, self.instance_id, self._batches, deadline_ns, *rest])
+        self._neighbours.send_to_driver(kind(self.instance_id, self._batches, deadline_ns, *rest))
 
     # Replies.
 
     def send(self, message: bytes) -> bool:
         """Receive a message from the driver."""
-        answer: list[Any] = unpack(message)
-        kind, instance_id, batch = answer[:3]
+        answer = ipc.decode(message)
+        kind, instance_id, batch = type(answer), answer.instance_id, answer.batch
         pending = self._pending.get(batch)
         if instance_id != self.instance_id or pending is None:
             return True
-        if kind == ipc.READ_STATE:
+        if kind is ipc.ReadState:
             delay_ns = self._world.between_ms(*_LOCAL_MS)
-            self._world.after(delay_ns, self._read_storage, batch, pending.key, answer[3])
-        elif kind == ipc.REJECTED:
-            if pending.kind == ipc.PROPOSE:
+            self._world.after(delay_ns, self._read_storage, batch, pending.key, answer.index)
+        elif kind is ipc.Rejected:
+            if pending.kind is ipc.Propose:
                 self._ledger.refused((self._node, instance_id, batch))
-            self._finish(batch, REJECTED, f"{answer[3]}: {answer[4]}")
-        elif kind == ipc.ADMIN_DONE:
-            self._finish(batch, ADMIN, answer[3])
-        elif kind == ipc.QUEUED and answer[3]:
+            self._finish(batch, REJECTED, f"{answer.code}: {answer.message}")
+        elif kind is ipc.Document:
+            self._finish(batch, ADMIN, answer.fields)
+        elif kind is ipc.Queued and answer.accepted:
             self._finish(batch, QUEUED)
         return True
 

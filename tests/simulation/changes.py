@@ -17,7 +17,7 @@ _PARTITION_CHANCE = 0.4
 _EARLY_CHANGE_CHANCE = 0.3
 
 ChangeSpec = tuple[str, NodeId]
-"""One item of the ipc.ADMIN operation "change", without a new member's address."""
+"""One item of the ipc.Admin operation "change", without a new member's address."""
 
 _KINDS = {"promote": ChangeKind.VOTER, "demote": ChangeKind.LEARNER, "remove": ChangeKind.REMOVE}
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from tests.simulation.api import SimulatedApi
 from tests.simulation.disk import Disk, SimulatedLog, SimulatedWriter
@@ -118,7 +118,7 @@ class Member:
         self.connected = set()
         self._frames: list[PeerFrame] = []
         self._connection_changes: list[tuple[NodeId, bool]] = []
-        self._from_local: list[tuple[bytes, list[Any]]] = []
+        self._from_local: list[tuple[bytes, ipc.Message]] = []
         self._between_turns: list[Callable[[], None]] = []
         self._wake_at_ns: int | None = None
         self._busy_until_ns = 0
@@ -200,7 +200,7 @@ class Member:
         self._connection_changes.append((peer, connected))
         self._wake_soon()
 
-    def send_to_driver(self, message: list[Any]) -> None:
+    def send_to_driver(self, message: ipc.Message) -> None:
         self._from_local.append((ipc.API, message))
         self._wake_soon()
 
@@ -236,7 +236,7 @@ class Member:
         self._from_local = [(origin, message) for origin, message in self._from_local if origin != ipc.STORAGE]
         self.storage.install(state)
 
-    def _from_storage(self, message: list[Any]) -> None:
+    def _from_storage(self, message: ipc.Message) -> None:
         self._from_local.append((ipc.STORAGE, message))
         self._wake_soon()
 

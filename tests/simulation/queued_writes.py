@@ -12,7 +12,6 @@ from vaultdb.consensus.requests.replies import ApiChannel
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.state import Role
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import unpack
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -50,8 +49,8 @@ class QueuedWriteChecker:
         self._term = self._last_index = 0
 
     def send(self, message: bytes) -> bool:
-        match unpack(message):
-            case [ipc.QUEUED, instance_id, batch, True]:
+        match ipc.decode(message):
+            case ipc.Queued(instance_id, batch, True):
                 self._acknowledged.append((self._member.id, instance_id, batch))
         return self._api.send(message)
 

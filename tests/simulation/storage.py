@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
+
+from msgspec.structs import astuple
 
 from tests.simulation.checkers import Ledger
 from tests.simulation.world import World
 from vaultdb.consensus.requests.log_time import stamp_of
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import pack
 
 STREAM_MESSAGES_MAX = 20
 _MESSAGES_AT_ONCE_MAX = 5
@@ -86,7 +87,7 @@ class Storage:
         world: World,
         ledger: Ledger,
         apply_ns: Callable[[], int],
-        to_driver: Callable[[list[Any]], None],
+        to_driver: Callable[[ipc.Message], None],
         answered: Callable[[int, int, int, tuple[int, int]], None],
         ttl_ms: int,
     ) -> None:
@@ -102,7 +103,7 @@ class Storage:
         self.state = State()
         self.incarnation = 0
         self.instance_id = 0
-        self._stream: deque[list[Any]] = deque()
+        self._stream: deque[ipc.Message] = deque()
         self._reads: list[tuple[int, int, Callable[[int, int], None]]] = []
         """The waiting reads, as (minimum index, key, callback). The callback gets the value and the applied index."""
         self._is_working = False
@@ -116,13 +117,13 @@ class Storage:
         self._stream.clear()
         self._reads.clear()
         self._is_working = False
-        self._report(ipc.SUBSCRIBE)
+        self._report(ipc.Subscribe)
 
     def send(self, message: bytes) -> bool:
         """Receive an ENTRIES message from the driver. Return False if the queue is full."""
         if len(self._stream) >= STREAM_MESSAGES_MAX:
             return False
-        self._stream.append(unpack(message))
+        self._stream.append(ipc.decode(message))
         if not self._is_working:
             self._is_working = True
             self._world.after(self._apply_ns(), self._work, self.incarnation)
@@ -137,7 +138,7 @@ class Storage:
     def flush(self) -> None:
         if self.flushed.index < self.state.index:
             self.flushed = self.state.copy()
-            self._report(ipc.APPLIED)
+            self._report(ipc.Applied)
 
     def install(self, state: State) -> None:
         """Durably replace the state with a received snapshot, unless the current state is at least as new."""
@@ -145,11 +146,11 @@ class Storage:
             self.flushed = state.copy()
             self.start()
         else:
-            self._report(ipc.SUBSCRIBE)
+            self._report(ipc.Subscribe)
 
-    def _report(self, kind: int) -> None:
+    def _report(self, kind: type[ipc.Position]) -> None:
         due_ms = min(self.state.deadlines.values(), default=0)
-        self._to_driver([kind, self.instance_id, self.state.index, self.flushed.index, self.state.clock_ms, due_ms])
+        self._to_driver(kind(self.instance_id, self.state.index, self.flushed.index, self.state.clock_ms, due_ms))
 
     def _work(self, incarnation: int) -> None:
         if incarnation != self.incarnation:
@@ -158,17 +159,17 @@ class Storage:
             self._world.at(self.stalled_until_ns, self._work, incarnation)
             return
         for _ in range(min(len(self._stream), _MESSAGES_AT_ONCE_MAX)):
-            _, instance_id, first, payloads = self._stream.popleft()
+            instance_id, first, payloads = astuple(self._stream.popleft())
             if instance_id != self.instance_id:
                 continue
             if first > self.state.index + 1:
-                self._report(ipc.SUBSCRIBE)
+                self._report(ipc.Subscribe)
                 continue
             for index, payload in enumerate(payloads, first):
                 if index > self.state.index:
                     self._apply(index, payload)
         self._answer_reads()
-        self._report(ipc.APPLIED)
+        self._report(ipc.Applied)
         self._is_working = bool(self._stream)
         if self._is_working:
             self._world.after(self._apply_ns(), self._work, incarnation)

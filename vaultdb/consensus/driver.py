@@ -233,28 +233,28 @@ class Driver:
 
     # Input.
 
-    def on_api(self, message: Any, now_ns: int) -> None:
-        """Handle PROPOSE, READ_INDEX, ADMIN, STATUS or ROLL_LOG (wire/ipc.py). Raises BadRequest for anything else."""
+    def on_api(self, message: ipc.Message, now_ns: int) -> None:
+        """Handle a message from the api process. Raises BadRequest if it is not in `ipc.ApiToConsensus`."""
         match message:
-            case [ipc.PROPOSE, instance_id, batch, deadline_ns, queued, payload] if ipc.is_well_formed(message):
+            case ipc.Propose(instance_id, batch, deadline_ns, queued, payload):
                 self._router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
-            case [ipc.READ_INDEX, instance_id, batch, deadline_ns, max_staleness_ms] if ipc.is_well_formed(message):
+            case ipc.ReadIndex(instance_id, batch, deadline_ns, max_staleness_ms):
                 self._reads.add(instance_id, batch, deadline_ns, now_ns, max_staleness_ms)
-            case [ipc.ADMIN, int(instance_id), int(batch), int(), archiving.READ_LOG, [int(after), int(last)]]:
+            case ipc.Admin(instance_id, batch, operation=archiving.READ_LOG, argument=[int(after), int(last)]):
                 entries = archiving.read_log(self._raft, self._log, after, last)
-                self._replies.send([ipc.ADMIN_DONE, instance_id, batch, {"entries": entries}])
-            case [ipc.ADMIN, int(instance_id), int(batch), int(), archiving.REPORT, dict(report)]:
+                self._replies.send(ipc.Document(instance_id, batch, {"entries": entries}))
+            case ipc.Admin(instance_id, batch, operation=archiving.REPORT, argument=dict(report)):
                 self._archiver.on_report(report, now_ns)
-                self._replies.send([ipc.ADMIN_DONE, instance_id, batch, {}])
-            case [ipc.ADMIN, int(instance_id), int(batch), int(deadline_ns), str(operation), argument]:
+                self._replies.send(ipc.Document(instance_id, batch, {}))
+            case ipc.Admin(instance_id, batch, deadline_ns, operation, argument):
                 self._administration.add(instance_id, batch, deadline_ns, operation, argument, now_ns)
-            case [ipc.STATUS, int(instance_id), int(batch)]:
+            case ipc.Status(instance_id, batch):
                 fields = self.status() | {"log_time_ms": self._log_time_ms(now_ns)}
-                self._replies.send([ipc.STATUS_REPLY, instance_id, batch, fields])
-            case [ipc.ROLL_LOG, int(instance_id), int(batch), int(index)]:
-                self._replies.send([ipc.SPACE_REPLY, instance_id, batch, self._roll_log(index)])
+                self._replies.send(ipc.Document(instance_id, batch, fields))
+            case ipc.RollLog(instance_id, batch, index):
+                self._replies.send(ipc.Document(instance_id, batch, self._roll_log(index)))
             case _:
-                raise BadRequest("internal error: the api process sent an unknown or malformed message")
+                raise BadRequest("internal error: the api process sent an unexpected message")
 
     def _roll_log(self, index: int) -> dict[str, int]:
         """Start a new log segment if that is needed before the entries up to `index` can be deleted.
@@ -266,13 +266,13 @@ class Driver:
             self._writer.submit(LogWrite(self._submitted, None, [], ends_segment=True))
         return {"base_index": self._log.base_index, "segment_index": self._log.highest_cut_index}
 
-    def on_storage(self, message: Any) -> None:
-        """Handle SUBSCRIBE, APPLIED or CHECKPOINT_REPLY (wire/ipc.py) from the storage process.
+    def on_storage(self, message: ipc.Message) -> None:
+        """Handle a message in `ipc.StorageToConsensus` from the storage process.
 
         Raises BadRequest for any other message, and CorruptData if storage's applied index is not covered by the log.
         """
         match message:
-            case [ipc.SUBSCRIBE, int(instance_id), int(applied), int(flushed), int(clock_ms), int(next_due_ms)]:
+            case ipc.Subscribe(instance_id, applied, flushed, clock_ms, next_due_ms):
                 self._snapshots.storage_subscribed()
                 if self._installer.subscribed(applied):
                     self._storage.subscribed(instance_id, applied, flushed)
@@ -282,13 +282,13 @@ class Driver:
                     )
                 else:
                     self._logger.info("storage must install a snapshot first", applied_index=applied)
-            case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(succeeded), str(name), int(index), int(_)]:
+            case ipc.CheckpointReply(instance_id, batch, succeeded, name, index, _):
                 self._snapshots.on_checkpoint(instance_id, batch, succeeded, name, index)
-            case [ipc.APPLIED, instance_id, applied, flushed, clock_ms, next_due_ms] if ipc.is_well_formed(message):
+            case ipc.Applied(instance_id, applied, flushed, clock_ms, next_due_ms):
                 if self._storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
             case _:
-                raise BadRequest("internal error: the storage process sent an unknown or malformed message")
+                raise BadRequest("internal error: the storage process sent an unexpected message")
 
     def _applied(self, index: int, clock_ms: int, next_due_ms: int) -> None:
         self._raft.applied(index)

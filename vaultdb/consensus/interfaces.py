@@ -82,7 +82,7 @@ class SnapshotSending(Protocol):
         ...
 
     def on_checkpoint(self, instance_id: int, batch: int, succeeded: bool, name: str, index: int) -> None:
-        """Handle CHECKPOINT_REPLY (wire/ipc.py), with which storage reports a new checkpoint or a failure."""
+        """Handle `ipc.CheckpointReply`, with which storage reports a new checkpoint or a failure."""
         ...
 
     def storage_subscribed(self) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import random
 import secrets
 from pathlib import Path
-from typing import Any
 
 import zmq
 
@@ -43,7 +42,6 @@ from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
-from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
 
 _WAITING_POLL_MS = 50
@@ -231,7 +229,7 @@ class ConsensusProcess:
     def _receive_local(self, now_ns: int) -> None:
         for frames in sockets.drain(self._local):
             try:
-                message: Any = unpack(frames[-1])
+                message = ipc.decode(frames[-1])
                 if frames[0] == ipc.API:
                     self._driver.on_api(message, now_ns)
                 else:

@@ -79,7 +79,7 @@ class StorageStream:
         while self._next_index <= commit_index and self._inflight_bytes < self._window_bytes:
             batch = entries(self._next_index, min(limits.APPEND_BYTES_MAX, self._window_bytes - self._inflight_bytes))
             payloads = [payload_of(entry) for entry in batch]
-            if not self._send(pack([ipc.ENTRIES, self._instance_id, self._next_index, payloads])):
+            if not self._send(ipc.encode(ipc.Entries(self._instance_id, self._next_index, payloads))):
                 return
             size = sum(map(len, payloads)) + _ENTRY_OVERHEAD_BYTES * len(payloads)
             self._next_index += len(batch)

@@ -64,7 +64,7 @@ def admin_request(cluster: Cluster, member: Member, batch: int, operation: str, 
     member.administer(batch, operation, argument)
     cluster.until(lambda: bool(member.answers_to(batch)), 4_900)
     [answer] = member.answers_to(batch)
-    return answer[3] if answer[0] == ipc.ADMIN_DONE else answer[3:5]
+    return answer.fields if type(answer) is ipc.Document else [answer.code, answer.message]
 
 
 def roles(document: dict[str, Any]) -> dict[NodeId, str]:
@@ -220,8 +220,8 @@ def test_a_change_lost_with_its_leader_is_made_by_the_next_and_answered_once(clu
     leader.kill()
     cluster.until(lambda: bool(follower.answers_to(10)))
     [answer] = follower.answers_to(10)
-    assert answer[0] == ipc.ADMIN_DONE, answer
-    assert roles(answer[3])[3] == "learner"
+    assert type(answer) is ipc.Document, answer
+    assert roles(answer.fields)[3] == "learner"
     assert len(follower.raft.membership.nodes) == 4
 
 
@@ -307,8 +307,8 @@ def test_a_promotion_waits_briefly_for_a_learner_that_has_not_replied_yet(cluste
     cluster.join(3)
     cluster.until(lambda: bool(leader.answers_to(11)))
     [answer] = leader.answers_to(11)
-    assert answer[0] == ipc.ADMIN_DONE, answer
-    assert roles(answer[3])[3] == "voter"
+    assert type(answer) is ipc.Document, answer
+    assert roles(answer.fields)[3] == "voter"
 
 
 def test_a_node_can_be_added_after_log_compaction(cluster: Cluster) -> None:
@@ -331,8 +331,8 @@ def test_without_a_quorum_member_requests_fail_but_the_local_view_works(cluster:
     cluster.run(1_700)
     for batch in (10, 11):
         [answer] = leader.answers_to(batch)
-        assert answer[:1] + answer[3:4] == [ipc.REJECTED, "unavailable"]
-        assert "no quorum: 1 of 3" in answer[4]
+        assert answer.code == "unavailable"
+        assert "no quorum: 1 of 3" in answer.message
     assert roles(admin_request(cluster, leader, 12, MEMBERS_HERE)) == dict.fromkeys(range(3), "voter")
 
 
@@ -340,7 +340,7 @@ def test_requests_about_the_members_are_bounded_and_unknown_ones_are_refused(clu
     lonely = cluster.members[0]
     for batch in range(REQUESTS_MAX + 1):
         lonely.administer(batch, MEMBERS)
-    assert [answer[3] for answer in lonely.answers] == ["busy"]
+    assert [answer.code for answer in lonely.answers] == ["busy"]
     with pytest.raises(BadRequest, match="unknown membership operation"):
         lonely.administer(1000, "shuffle")
 
@@ -374,8 +374,8 @@ def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster
     cluster.run(2_000)
     for batch in (2, 3):
         [answer] = wiped.answers_to(batch)
-        assert answer[3] == "unavailable"
-        assert "this node is excluded" in answer[4]
+        assert answer.code == "unavailable"
+        assert "this node is excluded" in answer.message
     leader.start()
     assert cluster.elect() is not wiped
     cluster.run(500)
@@ -550,8 +550,8 @@ def test_a_transfer_to_a_node_that_does_not_take_over_reports_failure(cluster: C
     leader.administer(10, TRANSFER, target.node.id)
     cluster.run(600)
     [answer] = leader.answers_to(10)
-    assert answer[3] == "unavailable"
-    assert "transfer timed out" in answer[4]
+    assert answer.code == "unavailable"
+    assert "transfer timed out" in answer.message
     assert cluster.leader() is leader
 
 
@@ -571,7 +571,7 @@ def test_proposals_wait_while_leadership_is_handed_over_and_none_fails(cluster: 
                 member.propose(batch)
             cluster.step()
     cluster.run(500)
-    assert [answer for answer in (*leader.answers, *follower.answers) if answer[0] == ipc.REJECTED] == []
+    assert [answer for answer in (*leader.answers, *follower.answers) if type(answer) is ipc.Rejected] == []
     assert len(set(leader.committed_batches())) == len(leader.committed_batches()) == 180
 
 
@@ -675,7 +675,7 @@ def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: C
         member.syncs = True
     cluster.run(500)
     [answer] = leader.answers_to(77)
-    assert answer[0] == ipc.ADMIN_DONE
+    assert type(answer) is ipc.Document
     assert 3 in leader.raft.membership.voters
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -31,7 +30,7 @@ def cluster(tmp_path: Path) -> Iterator[PartitionedCluster]:
     cluster.close()
 
 
-def submit_read(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
+def submit_read(member: Member, batch: int, max_staleness_ms: int) -> list[ipc.ToApi]:
     """Submit a bounded read, run one loop iteration, and return the replies so far."""
     member.submit_read(batch, max_staleness_ms)
     member.turn()
@@ -45,15 +44,15 @@ def test_the_first_read_waits_for_a_leader_and_later_ones_are_local(cluster: Par
     cluster.run(100)
     assert submit_read(follower, 2, 500) == []
     cluster.run(50)
-    [[kind, _, _, index, age_ms]] = follower.answers_to(2)
-    assert kind == ipc.READ_STATE
+    [answer] = follower.answers_to(2)
+    index = answer.index
     assert index >= max(index for index, payload in follower.entries.items() if payload)
-    assert 0 <= age_ms <= 50
+    assert 0 <= answer.age_ms <= 50
     cluster.network.clear()
     cluster.now_ns += 100 * NS_PER_MS
-    [[kind, _, _, again, age_ms]] = submit_read(follower, 3, 500)
-    assert (kind, again) == (ipc.READ_STATE, index)
-    assert 100 <= age_ms <= 200
+    [answer] = submit_read(follower, 3, 500)
+    assert answer.index == index
+    assert 100 <= answer.age_ms <= 200
     assert not cluster.network  # the index is recent enough, so no message was sent
 
 
@@ -80,11 +79,11 @@ def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
         cluster.step()
     cluster.run(500)
     kinds = [node.answers_to(batch)[0] for _, batch in answers]
-    assert kinds[0][0] == ipc.READ_STATE
-    assert (kinds[-1][0], kinds[-1][3]) == (ipc.REJECTED, "too_stale")
-    last = max(n for n, answer in enumerate(kinds) if answer[0] == ipc.READ_STATE)
-    assert all(answer[0] == ipc.REJECTED for answer in kinds[last + 1 :])
-    assert kinds[last][4] <= 300
+    assert type(kinds[0]) is ipc.ReadState
+    assert kinds[-1].code == "too_stale"
+    last = max(n for n, answer in enumerate(kinds) if type(answer) is ipc.ReadState)
+    assert all(type(answer) is ipc.Rejected for answer in kinds[last + 1 :])
+    assert kinds[last].age_ms <= 300
     assert last <= 40
 
 
@@ -93,13 +92,13 @@ def test_a_read_is_refused_as_soon_as_a_reply_would_be_too_late(cluster: Partiti
     cluster.isolated = {leader.node.id}
     assert submit_read(leader, 1, 100) == []
     cluster.run(160)  # includes the interval between timeout checks
-    [[kind, _, _, code, _, retry_after_s]] = leader.answers_to(1)
-    assert (kind, code, retry_after_s) == (ipc.REJECTED, "too_stale", 1)
+    [answer] = leader.answers_to(1)
+    assert (answer.code, answer.retry_after_s) == ("too_stale", 1)
 
 
 def test_without_a_known_leader_it_is_refused_at_once(cluster: PartitionedCluster) -> None:
-    [[kind, _, _, code, *_]] = submit_read(cluster.members[0], 1, 1000)
-    assert (kind, code) == (ipc.REJECTED, "too_stale")
+    [answer] = submit_read(cluster.members[0], 1, 1000)
+    assert answer.code == "too_stale"
 
 
 def test_time_spent_suspended_counts_towards_staleness(cluster: PartitionedCluster) -> None:
@@ -118,9 +117,8 @@ def test_steady_reads_renew_the_index_and_never_wait(cluster: PartitionedCluster
     submit_read(follower, 1, 200)
     cluster.run(50)
     for batch in range(2, 60):
-        [[kind, *_, age_ms]] = submit_read(follower, batch, 200)
-        assert kind == ipc.READ_STATE
-        assert age_ms <= 150
+        [answer] = submit_read(follower, batch, 200)
+        assert answer.age_ms <= 150
         cluster.run(20)
 
 
@@ -157,10 +155,10 @@ def test_staleness_is_never_understated(tmp_path: Path, seed: int) -> None:
             for number, member in list(origins.items()):
                 for answer in member.answers_to(number):
                     del origins[number]
-                    if answer[0] == ipc.READ_STATE:
+                    if type(answer) is ipc.ReadState:
                         answered += 1
-                        before = cluster.now_ns - (answer[4] + 10) * NS_PER_MS
-                        assert answer[3] >= max((index for at, index in committed if at < before), default=0)
+                        before = cluster.now_ns - (answer.age_ms + 10) * NS_PER_MS
+                        assert answer.index >= max((index for at, index in committed if at < before), default=0)
         cluster.network += kept
     assert answered > 100
     cluster.close()

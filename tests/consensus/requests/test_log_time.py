@@ -375,8 +375,8 @@ def test_a_nodes_reported_log_time_is_not_ahead_of_the_leader(cluster: Cluster) 
     cluster.run(1_000)
     result = {}
     for member in cluster.members:
-        member.driver.on_api([ipc.STATUS, 1, 99], cluster.now_ns)
-        ((_, _, _, fields),) = member.answers_to(99)
+        member.driver.on_api(ipc.Status(1, 99), cluster.now_ns)
+        [fields] = [answer.fields for answer in member.answers_to(99)]
         result[member.node.id] = fields["log_time_ms"]
     leader.propose(2)
     cluster.run(100)

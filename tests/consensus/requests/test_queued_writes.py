@@ -47,7 +47,7 @@ def queue(member: Member, batch: int, payload: bytes = PAYLOAD) -> bool:
     """Make an asynchronous write, and return whether it is acknowledged as such without any time passing."""
     member.propose(batch, queued=True, payload=payload)
     member.cluster.step(0)
-    return member.answers_to(batch) == [[ipc.QUEUED, 1, batch, True]]
+    return member.answers_to(batch) == [ipc.Queued(1, batch, True)]
 
 
 def entries_of(member: Member) -> list[list[int]]:
@@ -95,12 +95,12 @@ def test_a_synchronous_write_ends_the_collection_and_follows_it(leader: Member, 
 
 
 def test_a_collected_write_outlives_the_deadline_of_its_request(cluster: Cluster, leader: Member) -> None:
-    leader.driver.on_api([ipc.PROPOSE, 1, 3, cluster.now_ns + NS_PER_MS, True, PAYLOAD], cluster.now_ns)
+    leader.driver.on_api(ipc.Propose(1, 3, cluster.now_ns + NS_PER_MS, True, PAYLOAD), cluster.now_ns)
     leader.turn()
     cluster.run(200)
     leader.propose(4)
     cluster.step()
-    assert leader.answers_to(3) == [[ipc.QUEUED, 1, 3, True]]
+    assert leader.answers_to(3) == [ipc.Queued(1, 3, True)]
     assert entries_of(leader) == [[1], [2, 3, 4]]
 
 
@@ -131,7 +131,7 @@ def test_a_busy_leader_refuses_only_what_it_has_not_acknowledged(leader: Member,
     assert queue(leader, 3, put_of(limits.UNCOMMITTED_BYTES_MAX - leader.raft.uncommitted_bytes - overhead_bytes))
     leader.propose(4, queued=queued)
     leader.turn()
-    assert [answer[3] for answer in leader.answers_to(4)] == ["busy"]
+    assert [answer.code for answer in leader.answers_to(4)] == ["busy"]
     pause_disks(leader.cluster, paused=False)
     leader.cluster.run(100)
     assert entries_of(leader) == [[1], [2, 9], [3]]
@@ -158,7 +158,7 @@ def test_a_leader_that_gives_up_its_role_loses_nothing(cluster: Cluster, leader:
         leader.disk_busy_ms = 2_000.0
     leader.propose(3, queued=True)
     leader.turn()
-    assert [ipc.QUEUED, 1, 3, True] not in leader.answers
+    assert ipc.Queued(1, 3, True) not in leader.answers
     cluster.until(lambda: leader.raft.role is not Role.LEADER)
     assert surviving(leader)[:2] == [1, 2]
 

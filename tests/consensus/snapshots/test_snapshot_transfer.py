@@ -92,7 +92,7 @@ def test_the_raft_message_is_delivered_only_after_the_whole_snapshot(
     assert sending.snapshots.transfers()[0]["bytes_total"] == TOTAL
     assert sending.snapshots.bytes_total == TOTAL, "nothing was sent twice"
     assert receiving.received.install(40, 60)
-    assert receiving.to_storage == [[ipc.INSTALL, name, 50]]
+    assert receiving.to_storage == [ipc.Install(name, 50)]
     assert not receiving.received.install(51, 60)
 
 
@@ -586,7 +586,7 @@ def test_waiting_for_a_lost_storage_reply_times_out(sending: SendingNode) -> Non
 def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNode) -> None:
     sending.snapshots.storage_subscribed()
     assert sending.snapshots.prepare(RECEIVER)
-    orphan = sending.node.checkpoints_dir / sending.to_storage[-1][3]
+    orphan = sending.node.checkpoints_dir / sending.to_storage[-1].name
     orphan.mkdir(parents=True)
     sending.snapshots.storage_subscribed()
     assert sending.failed == [RECEIVER]
@@ -595,7 +595,7 @@ def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNo
     sending.now_ns += 10_000_000_000
     assert sending.snapshots.prepare(RECEIVER)
     order = sending.to_storage[-1]
-    sending.snapshots.on_checkpoint(order[1], order[2], False, "no room", 0)
+    sending.snapshots.on_checkpoint(order.instance_id, order.batch, False, "no room", 0)
     assert sending.failed == [RECEIVER] * 2
     late = sending.answer_checkpoint(50, FILES)
     assert sending.created == []

@@ -42,7 +42,7 @@ class SnapshotMember(Member):
         super().turn()
         index, self.subscribes_at = self.subscribes_at, 0
         if index:
-            self.driver.on_storage([ipc.SUBSCRIBE, 1, index, index, 0, 0])
+            self.driver.on_storage(ipc.Subscribe(1, index, index, 0, 0))
 
     def start(self) -> None:
         self.offers: list[Offer] = []
@@ -214,7 +214,7 @@ def test_storage_installs_a_snapshot_only_once_the_log_begins_after_it(cluster: 
     cluster.until(lambda: leader.transferred > 0)
     cluster.step()
     applied = max(follower.entries)
-    follower.driver.on_storage([ipc.SUBSCRIBE, 2, applied, applied, 0, 0])
+    follower.driver.on_storage(ipc.Subscribe(2, applied, applied, 0, 0))
     cluster.run(200)
     assert follower.installed == 0
     assert max(follower.entries) == applied
@@ -237,9 +237,9 @@ def test_storage_behind_the_log_without_a_matching_snapshot_is_corrupt(cluster: 
     cluster.run(300)
     follower.received_snapshot = {1: b""}
     with pytest.raises(CorruptData, match="lost or replaced"):
-        follower.driver.on_storage([ipc.SUBSCRIBE, 2, 0, 0, 0, 0])
+        follower.driver.on_storage(ipc.Subscribe(2, 0, 0, 0, 0))
     with pytest.raises(CorruptData, match="lost or replaced"):
-        follower.driver.on_storage([ipc.SUBSCRIBE, 2, follower.raft.last_index + 1, 0, 0, 0])
+        follower.driver.on_storage(ipc.Subscribe(2, follower.raft.last_index + 1, 0, 0, 0))
     assert leader.is_up
 
 

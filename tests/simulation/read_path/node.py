@@ -91,7 +91,7 @@ class MachineStorage:
         """Subscribe to the entries after the applied index."""
         self.incarnation += 1
         self._entries: deque[bytes] = deque()
-        self._report(ipc.SUBSCRIBE)
+        self._report(ipc.Subscribe)
 
     def restart(self) -> None:
         """Lose everything that was not flushed."""
@@ -127,14 +127,14 @@ class MachineStorage:
         for instance_id, answers in results.items():
             self.link.send(pack([ipc.RESULTS, instance_id, answers]))
         self._answer_ready()
-        self._report(ipc.APPLIED)
+        self._report(ipc.Applied)
         if self._entries:
             self._apply_later()
 
-    def _report(self, kind: int) -> None:
+    def _report(self, kind: type[ipc.Position]) -> None:
         machine = self.machine
         position = [machine.applied_index, self._flushed.at.applied_index]
-        self._member._from_storage([kind, self.incarnation, *position, machine.clock_ms, machine.next_due_ms])
+        self._member._from_storage(kind(self.incarnation, *position, machine.clock_ms, machine.next_due_ms))
 
     def _on_request(self, message: list[Any]) -> None:
         _, instance_id, batch, *waits_for, keys = message
@@ -164,7 +164,7 @@ class GatewayMember(Member):
         super().__init__(node, cluster)
         self.clock = cluster.clock
         self.loop = SimulatedLoop(self.world)
-        self._link = Link(self.loop, self.send_to_driver)
+        self._link = Link(self.loop, lambda message: self.send_to_driver(ipc.decode(pack(message))))
         self.storage = MachineStorage(self, cluster.cache_bytes)
         self.gateway = Gateway(
             self.loop,

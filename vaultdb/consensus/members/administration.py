@@ -129,11 +129,11 @@ class AdminRequests:
     # Input.
 
     def add(self, instance_id: int, batch: int, deadline_ns: int, operation: str, argument: Any, now_ns: int) -> None:
-        """Handle ADMIN (wire/ipc.py) from the api. Raises BadRequest for an unknown operation."""
+        """Handle `ipc.Admin` from the api. Raises BadRequest for an unknown operation."""
         if operation == MEMBERS_HERE:
-            self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._document()])
+            self._replies.send(ipc.Document(instance_id, batch, self._document()))
         elif operation == VERSIONS:
-            self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._upgrade_status().document()])
+            self._replies.send(ipc.Document(instance_id, batch, self._upgrade_status().document()))
         elif operation not in (MEMBERS, CHANGE, TRANSFER, UPGRADE):
             raise BadRequest(f"unknown membership operation {operation!r}")
         elif operation == UPGRADE and (upgrade_status := self._upgrade_status()).obstacles:
@@ -296,7 +296,7 @@ class AdminRequests:
     def _complete(self, request: PendingAdminRequest, document: Any) -> None:
         self._requests.pop((request.origin, request.number), None)
         if request.batch is not None:
-            self._replies.send([ipc.ADMIN_DONE, *request.batch, document])
+            self._replies.send(ipc.Document(*request.batch, document))
         else:
             self._peers.send(request.origin, AdminAnswer(request.number, True, document))
 

@@ -28,7 +28,6 @@ from vaultdb.runtime.logs import logger
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink
 from vaultdb.versions import FIRST
 from vaultdb.wire import ipc, sockets
-from vaultdb.wire.codec import unpack
 
 _EXPLAIN_AFTER_NS = 500 * NS_PER_MS
 """If a node without a log has waited this long for its peers, it logs why, and tells the api process.
@@ -136,15 +135,15 @@ class _Bootstrap:
             if frames[0] != ipc.API:
                 continue
             try:
-                message: Any = unpack(frames[-1])
+                message = ipc.decode(frames[-1])
             except BadRequest:
                 continue
             match message:
-                case [ipc.STATUS, int(instance_id), int(batch)]:
-                    self._replies.send([ipc.STATUS_REPLY, instance_id, batch, self._status()])
-                case [ipc.READ_INDEX, int(instance_id), int(batch), _, int(max_staleness_ms)] if max_staleness_ms >= 0:
+                case ipc.Status(instance_id, batch):
+                    self._replies.send(ipc.Document(instance_id, batch, self._status()))
+                case ipc.ReadIndex(instance_id, batch, _, max_staleness_ms) if max_staleness_ms >= 0:
                     self._replies.refuse(instance_id, batch, TooStale(self._founding.description))
-                case [int(), int(instance_id), int(batch), *_]:
+                case ipc.Numbered(instance_id, batch):
                     self._replies.refuse(instance_id, batch, Unavailable(self._founding.description))
 
     def _status(self) -> dict[str, Any]:

@@ -39,7 +39,7 @@ def plan(
 ) -> PlannedChange:
     """Validate a request to change the members, and return the changes to propose to the Raft core.
 
-    `argument` is a list with one map for each change (ipc.ADMIN). `roster` is the current member list. `listed` holds
+    `argument` is a list with one map for each change (ipc.Admin). `roster` is the current member list. `listed` holds
     the members in the leader's configuration; a new member must not contradict it. `keys_of` returns the public keys
     that the leader's key file has for a node name.
 

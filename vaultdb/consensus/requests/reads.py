@@ -263,11 +263,11 @@ class ReadIndexService:
             self._replies.refuse(instance_id, batch, TooStale(why) if request.is_bounded else Unavailable(why))
             return
         if not request.is_bounded and confirmed is not None:
-            self._replies.send([ipc.READ_STATE, instance_id, batch, confirmed.index, 0])
+            self._replies.send(ipc.ReadState(instance_id, batch, confirmed.index, 0))
             return
         age_ms = None if confirmed is None else -(-(boot_ns - confirmed.requested_ns) // NS_PER_MS)
         if confirmed is not None and age_ms is not None and age_ms <= request.max_staleness_ms:
-            self._replies.send([ipc.READ_STATE, instance_id, batch, confirmed.index, age_ms])
+            self._replies.send(ipc.ReadState(instance_id, batch, confirmed.index, age_ms))
             return
         detail = "no leader has confirmed it yet" if age_ms is None else f"a leader last confirmed it {age_ms} ms ago"
         error = TooStale(

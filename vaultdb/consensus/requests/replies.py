@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from vaultdb.errors import Rejected
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack
 
 
 class ApiChannel(Protocol):
@@ -23,9 +22,8 @@ class ApiReplies:
         self.refused_total = 0
         self.unsent_total = 0
 
-    def send(self, message: list[Any]) -> None:
-        """Send one message of wire/ipc.py."""
-        if not self._api.send(pack(message)):
+    def send(self, message: ipc.ToApi) -> None:
+        if not self._api.send(ipc.encode(message)):
             self.unsent_total += 1
 
     def refuse(self, instance_id: int, batch: int, error: Rejected) -> None:
@@ -33,4 +31,4 @@ class ApiReplies:
         executed.
         """
         self.refused_total += 1
-        self.send([ipc.REJECTED, instance_id, batch, error.code, str(error), error.retry_after_s])
+        self.send(ipc.Rejected(instance_id, batch, error.code, str(error), error.retry_after_s))

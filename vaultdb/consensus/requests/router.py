@@ -138,7 +138,7 @@ class ProposalRouter:
                     self._proposals.remove(key)
                     self._replies.refuse(*key, _REFUSALS[verdict]())
             else:
-                self._replies.send([ipc.QUEUED, instance_id, batch, verdict == TAKEN_QUEUED])
+                self._replies.send(ipc.Queued(instance_id, batch, verdict == TAKEN_QUEUED))
 
     def not_sent(self, items: Iterable[PeerItem]) -> None:
         """Queue proposals for forwarding again if their FORWARD message is among `items`, which could not be sent."""
@@ -303,7 +303,7 @@ class ProposalRouter:
     def _acknowledge(self, proposal: RoutedProposal, *, accepted: bool) -> None:
         """Tell the origin of an asynchronous write that it is queued, or else that it must wait for the commit."""
         if proposal.origin == self._id:
-            self._replies.send([ipc.QUEUED, proposal.instance_id, proposal.batch, accepted])
+            self._replies.send(ipc.Queued(proposal.instance_id, proposal.batch, accepted))
         else:
             self._send_verdict(proposal, TAKEN_QUEUED if accepted else TAKEN_SYNC)
 

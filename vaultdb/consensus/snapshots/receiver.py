@@ -27,7 +27,6 @@ from vaultdb.runtime.clock import wall_ms
 from vaultdb.runtime.failpoints import reach
 from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack
 from vaultdb.wire.sockets import Context
 
 
@@ -135,7 +134,7 @@ class SnapshotReceiver:
         if found is None:
             return False
         name, index = found
-        is_sent = self._send(pack([ipc.INSTALL, name, index]))
+        is_sent = self._send(ipc.encode(ipc.Install(name, index)))
         self._logger.info("asking storage to install a received snapshot", snapshot=name, index=index, is_sent=is_sent)
         reach("snapshot.install.sent")
         return True

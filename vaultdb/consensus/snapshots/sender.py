@@ -40,7 +40,6 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.runtime.failpoints import reach
 from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack
 
 IDLE_NS = 60 * NS_PER_S
 """A transfer counts as abandoned when the peer has not requested a piece for this long."""
@@ -226,14 +225,14 @@ class SnapshotSender:
     def _request_checkpoint(self, peer: NodeId) -> bool:
         ticket = next(self._tickets)
         name = snapshot_name(self._instance_id, ticket)
-        if not self._send_to_storage(pack([ipc.CHECKPOINT, self._instance_id, ticket, CHECKPOINT_PREFIX + name])):
+        if not self._send_to_storage(ipc.encode(ipc.Checkpoint(self._instance_id, ticket, CHECKPOINT_PREFIX + name))):
             return False
         self._pending = _PendingCheckpoint(name, ticket, self._storage.applied_index, {peer}, self._now())
         self._logger.info("making a snapshot", snapshot=name, peer=peer)
         return True
 
     def on_checkpoint(self, instance_id: int, batch: int, succeeded: bool, name: str, index: int) -> None:
-        """Handle storage's CHECKPOINT_REPLY (wire/ipc.py). If `succeeded` is false, `name` is an error message."""
+        """Handle storage's `ipc.CheckpointReply`. If `succeeded` is false, `name` is an error message."""
         pending = self._pending
         if instance_id != self._instance_id or pending is None or pending.batch != batch:
             if succeeded and name.startswith(CHECKPOINT_PREFIX):
