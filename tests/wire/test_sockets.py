@@ -47,32 +47,34 @@ def pair(context: zmq.Context[Socket], endpoint: str) -> tuple[Socket, Socket]:
 
 def test_a_message_that_waits_is_reported_and_then_not(context: zmq.Context[Socket], endpoint: str) -> None:
     router, dealer = pair(context, endpoint)
-    waiter = SocketPoller(two_way=[router])
+    waiter = SocketPoller(receiving=[router])
     assert waiter.wait(AT_ONCE_MS) == set()
     assert try_send(dealer, b"1")
     assert waiter.wait(PATIENCE_MS) == {router}
-    assert len(list(drain(router))) == 1
+    assert len(waiter.drain(router)) == 1
     assert waiter.wait(AT_ONCE_MS) == set()
 
 
 def test_a_send_may_swallow_the_edge_and_the_message_is_reported_all_the_same(
     context: zmq.Context[Socket], endpoint: str
 ) -> None:
-    """Planted bug: two-way sockets are not checked again before blocking."""
+    """Planted bug: a socket that was sent on is not checked again before blocking."""
     router, dealer = pair(context, endpoint)
-    waiter = SocketPoller(two_way=[router])
+    waiter = SocketPoller(receiving=[router])
     assert waiter.wait(AT_ONCE_MS) == set()
     for number in range(200):
         assert try_send(dealer, b"%d" % number)
         while not sockets.has_message(router):  # Like a send, this consumes the edge and leaves the message.
             pass
+        assert not waiter.send(router, b"nobody", b"")
         assert waiter.wait(AT_ONCE_MS) == {router}, f"message {number} lies there without a wake-up"
-        assert len(list(drain(router))) == 1
+        assert len(waiter.drain(router)) == 1
         waiter.wait(AT_ONCE_MS)
 
 
-def test_what_one_turn_left_is_reported_to_the_next(context: zmq.Context[Socket], endpoint: str) -> None:
+def test_what_one_turn_left_is_reported_to_the_next(monkeypatch, context: zmq.Context[Socket], endpoint: str) -> None:
     """Planted bug: a receiving socket is not checked again after it was only partly drained."""
+    monkeypatch.setattr(limits, "DRAIN_MESSAGES_MAX", 7)
     router, dealer = pair(context, endpoint)
     waiter = SocketPoller(receiving=[router])
     total = limits.DRAIN_MESSAGES_MAX + 100
@@ -81,18 +83,29 @@ def test_what_one_turn_left_is_reported_to_the_next(context: zmq.Context[Socket]
     received = 0
     while received < total:
         assert waiter.wait(PATIENCE_MS) == {router}, f"{total - received} messages lie there without a wake-up"
-        received += len(list(drain(router, messages_max=7)))
+        received += len(waiter.drain(router))
+
+
+def test_messages_keep_their_frames(context, endpoint):
+    router, dealer = pair(context, endpoint)
+    waiter = SocketPoller(receiving=[router])
+    sent, received = [[b"a"], [b"b", b"", b"c"], [b""], [b"d", b"e"]], []
+    assert all(try_send(dealer, *frames) for frames in sent)
+    while len(received) < len(sent) and waiter.wait(PATIENCE_MS):
+        received += waiter.drain(router)
+    assert [frames[1:] for frames in received] == sent
 
 
 def test_descriptors_and_sockets_are_waited_for_together(context: zmq.Context[Socket], endpoint: str) -> None:
     router, dealer = pair(context, endpoint)
     event = os.eventfd(0, os.EFD_NONBLOCK)
-    waiter = SocketPoller(two_way=[router], descriptors=[event])
+    waiter = SocketPoller(receiving=[router], descriptors=[event])
     waiter.wait(AT_ONCE_MS)
     os.eventfd_write(event, 1)
     assert waiter.wait(PATIENCE_MS) == {event}
     assert try_send(dealer, b"1")
     assert router.poll(PATIENCE_MS)
+    waiter.note_send(router)
     assert waiter.wait(PATIENCE_MS) == {event, router}
     os.close(event)
 

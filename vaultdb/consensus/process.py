@@ -130,7 +130,7 @@ class ConsensusProcess:
             keys,
         )
         self._waiter = sockets.SocketPoller(
-            two_way=[self._local], descriptors=[self._writer.fd, self._snapshot_receiver.fd]
+            receiving=[self._local], descriptors=[self._writer.fd, self._snapshot_receiver.fd]
         )
         self._peers = PeerBus(self._context, node, self._waiter, resolver, keys)
 
@@ -158,7 +158,7 @@ class ConsensusProcess:
                 silence_timeout_ms=node.config.supervisor.silence_timeout_ms,
             ),
             peers=self._peers,
-            api=LocalApi(self._local),
+            api=LocalApi(self._waiter, self._local),
             storage=storage,
             snapshots=self._snapshots,
             snapshot_receiver=self._snapshot_receiver,
@@ -227,7 +227,7 @@ class ConsensusProcess:
         LOOP_TIMER.finish()
 
     def _receive_local(self, now_ns: int) -> None:
-        for frames in sockets.drain(self._local):
+        for frames in self._waiter.drain(self._local):
             try:
                 message = ipc.decode(frames[-1])
                 if frames[0] == ipc.API:
@@ -247,7 +247,7 @@ class ConsensusProcess:
         return self._applied is None or self._applied.has_recent_reads(monotonic_ns())
 
     def _send_to_storage(self, message: bytes) -> bool:
-        return sockets.try_send(self._local, ipc.STORAGE, message)
+        return self._waiter.send(self._local, ipc.STORAGE, message)
 
     def _poll_timeout_ms(self) -> int:
         """Return how long the loop may sleep: until the core's next timer, or the driver's next wake-up time."""
@@ -291,11 +291,12 @@ class DataDisk:
 class LocalApi:
     """The driver's channel to the api process of this node."""
 
-    def __init__(self, router: zmq.Socket[bytes]) -> None:
+    def __init__(self, waiter: sockets.SocketPoller, router: sockets.Socket) -> None:
+        self._waiter = waiter
         self._router = router
 
     def send(self, message: bytes) -> bool:
-        return sockets.try_send(self._router, ipc.API, message)
+        return self._waiter.send(self._router, ipc.API, message)
 
 
 def first_membership(node: NodeConfig) -> Membership:

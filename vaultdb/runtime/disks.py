@@ -63,10 +63,9 @@ def sync_directory(directory: Path) -> None:
 
 def write_all(fd: int, data: bytes, offset: int) -> None:
     """Write all of `data` at `offset`, continuing after short writes."""
-    view = memoryview(data)
-    while view:
-        written = os.pwrite(fd, view, offset)
-        view, offset = view[written:], offset + written
+    written = os.pwrite(fd, data, offset)
+    while written < len(data):
+        written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
 
 FileStamps = tuple[tuple[int, int, int] | None, ...]

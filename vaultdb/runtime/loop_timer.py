@@ -8,6 +8,7 @@ time. Stalls are logged at the level `info`, because a busy machine causes them 
 from __future__ import annotations
 
 import gc
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
@@ -33,7 +34,7 @@ class LoopTimer:
         self._cpu_clock = cpu_clock
         self._durations = Histogram()
         self.activity = OTHER
-        self._spent_ns: dict[str, int] = {}
+        self._spent_ns: defaultdict[str, int] = defaultdict(int)
         """The time that each activity has taken in this iteration, up to `_entered_ns`."""
         self._started_ns = self._entered_ns = 0
         self._gc_ns = self._gc_started_ns = 0
@@ -53,13 +54,15 @@ class LoopTimer:
         """Start an iteration."""
         self._started_ns = self._entered_ns = self._clock()
         self.activity = activity
-        self._spent_ns = {}
+        self._spent_ns.clear()
         self._gc_ns = 0
 
     def enter(self, activity: str) -> None:
         """Attribute the time from now on to `activity`. The name is logged, so it must never contain a user's data."""
         if activity is not self.activity:
-            self._account(self._clock())
+            now_ns = self._clock()
+            self._spent_ns[self.activity] += now_ns - self._entered_ns
+            self._entered_ns = now_ns
             self.activity = activity
 
     def finish(self, waited_ns: int = 0) -> None:
@@ -72,9 +75,9 @@ class LoopTimer:
             return
         cpu_before_ns, self._cpu_ns, self._work_since_cpu_ns = self._cpu_ns, self._cpu_clock(), 0
         if duration_ns > STALL_NS:
-            self._account(now_ns)
-            spent_ns = self._spent_ns | {OTHER: self._spent_ns.get(OTHER, 0) - waited_ns}
-            activity = max(spent_ns, key=spent_ns.__getitem__)
+            self._spent_ns[self.activity] += now_ns - self._entered_ns
+            self._spent_ns[OTHER] -= waited_ns
+            activity = max(self._spent_ns, key=self._spent_ns.__getitem__)
             self._record_stall(activity, duration_ns, min(duration_ns, self._cpu_ns - cpu_before_ns), now_ns)
 
     def status(self) -> dict[str, Any]:
@@ -84,10 +87,6 @@ class LoopTimer:
             "stalls_total": self._stalls_total,
             "last_stall": self._last_stall,
         }
-
-    def _account(self, now_ns: int) -> None:
-        self._spent_ns[self.activity] = self._spent_ns.get(self.activity, 0) + now_ns - self._entered_ns
-        self._entered_ns = now_ns
 
     def _record_stall(self, activity: str, duration_ns: int, cpu_ns: int, now_ns: int) -> None:
         stall = {

@@ -61,7 +61,7 @@ from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointReq
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.codec import pack, unpack
-from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, drain, has_message, try_send
+from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, has_message
 
 _IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
 _POLL_MS = 10
@@ -225,8 +225,8 @@ class StorageProcess:
             context, node.consensus_endpoint, ipc.STORAGE, monitor_events=zmq.EVENT_HANDSHAKE_SUCCEEDED
         )
         self._connections: Socket = self._consensus.get_monitor_socket()
-        self._results = ResultSender(partial(try_send, self._router, ipc.API), self._counters)
-        self._waiter = SocketPoller(two_way=[self._router, self._consensus], receiving=[self._connections])
+        self._waiter = SocketPoller(receiving=[self._router, self._consensus, self._connections])
+        self._results = ResultSender(partial(self._waiter.send, self._router, ipc.API), self._counters)
         self._deferred: deque[list[bytes]] = deque()
         """The ENTRIES messages that arrived while writes were paused. Consensus sends at most APPLY_WINDOW_BYTES of
         unapplied entries after each SUBSCRIBE, which bounds this queue.
@@ -256,11 +256,13 @@ class StorageProcess:
         self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
         self._iteration_ns = now_ns
         self._throttle.update(now_ns)
-        messages = drain(self._consensus) if self._consensus in ready else iter(())
+        if self._consensus in ready:
+            self._deferred += self._waiter.drain(self._consensus)
         if self._throttle.accepts_writes:
-            self._apply_entries(messages)
-        else:
-            self._defer_entries(messages)
+            self._apply_entries(iter(()))
+        elif self._consensus in ready:
+            messages, self._deferred = self._deferred, deque()
+            self._defer_entries(iter(messages))
         if self._results.is_waiting:
             self._results.advance(now_ns)
         if self._connections in ready:
@@ -409,7 +411,7 @@ class StorageProcess:
 
     def _serve_requests(self) -> None:
         now_ns = monotonic_ns()
-        for frames in drain(self._router):
+        for frames in self._waiter.drain(self._router):
             message = _decode_message(frames, frames_expected=2)
             if self._reads.handle(frames[0], message, now_ns):
                 continue
@@ -430,11 +432,11 @@ class StorageProcess:
         self._serving_ns = monotonic_ns() - now_ns
 
     def _reply(self, sender: bytes, message: list[Any]) -> None:
-        if not try_send(self._router, sender, pack(message)):
+        if not self._waiter.send(self._router, sender, pack(message)):
             self._counters.replies_dropped_total += 1
 
     def _reply_to_consensus(self, message: list[Any]) -> None:
-        if not try_send(self._consensus, pack(message)):
+        if not self._waiter.send(self._consensus, pack(message)):
             self._counters.replies_dropped_total += 1
 
     # Reports to consensus.
@@ -462,6 +464,7 @@ class StorageProcess:
             self._subscribe_due = True
             # Make the socket notice that the old connection is gone. Otherwise the message could be queued for it.
             self._consensus.getsockopt(zmq.EVENTS)
+            self._waiter.note_send(self._consensus)
 
     def _report(self) -> None:
         """Send SUBSCRIBE after every reconnect, since consensus may have restarted. Otherwise send APPLIED if it is
@@ -481,7 +484,7 @@ class StorageProcess:
     def _send_position(self, kind: int) -> bool:
         position = [self._machine.applied_index, self._flusher.flushed_index]
         due = [self._machine.clock_ms, self._machine.next_due_ms]
-        if not try_send(self._consensus, pack([kind, self._instance_id, *position, *due])):
+        if not self._waiter.send(self._consensus, pack([kind, self._instance_id, *position, *due])):
             return False
         self._reported_index, self._reported_due_ms = self._machine.applied_index, self._machine.next_due_ms
         self._unreported_bytes = 0

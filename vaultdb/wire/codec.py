@@ -30,7 +30,8 @@ def packer() -> Callable[[Any], bytes]:
 
 def array_of(packed: Sequence[bytes]) -> bytes:
     """Return a packed array of values that are already packed."""
-    header: bytes = msgpack.Packer().pack_array_header(len(packed))
+    count = len(packed)
+    header: bytes = bytes((0x90 | count,)) if count < 16 else msgpack.Packer().pack_array_header(count)
     return header + b"".join(packed)
 
 

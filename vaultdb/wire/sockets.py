@@ -27,9 +27,10 @@ import socket as tcp
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import zmq
+import zmq.backend
 from zmq.utils import z85
 from zmq.utils.monitor import recv_monitor_message
 
@@ -97,6 +98,10 @@ _MORE = int(zmq.DONTWAIT | zmq.SNDMORE)
 READABLE = int(zmq.POLLIN)
 WRITABLE = int(zmq.POLLOUT)
 """These flags are plain integers, because combining pyzmq's enum members costs more than sending a message."""
+
+_backend: Any = zmq.backend
+_send, _receive, _get, _ready = _backend.Socket.send, _backend.Socket.recv, _backend.Socket.get, _backend.zmq_poll
+"""pyzmq's compiled functions, without their wrappers."""
 
 _HEARTBEAT_INTERVAL_MS = 500
 _DEALER_TIMEOUT_MS = 2_000
@@ -306,83 +311,86 @@ class SocketPoller:
     socket.
 
     A socket's descriptor is edge-triggered. It signals internal commands rather than messages, and any call on the
-    socket consumes the edge. So before it blocks, `wait` checks the sockets that may have messages without an edge: the
-    `two_way` sockets, which are also sent on, and those that were ready last time and may not have been drained.
+    socket consumes the edge. So before it blocks, `wait` checks the sockets that may have messages without an edge:
+    those that were sent on, and those that were ready and have not been drained. Every send on a socket must therefore
+    go through `send`, or be followed by `note_send`.
     """
 
-    def __init__(
-        self, *, two_way: Iterable[Socket] = (), receiving: Iterable[Socket] = (), descriptors: Iterable[int] = ()
-    ) -> None:
-        """Wait for the `two_way` sockets, which are also used for sending, the `receiving` sockets, which must never be
-        used for sending, and the file `descriptors`. All sockets must belong to the calling thread.
-        """
-        self._two_way = list(two_way)
+    def __init__(self, *, receiving: Iterable[Socket] = (), descriptors: Iterable[int] = ()) -> None:
+        """Wait for the `receiving` sockets, which must belong to the calling thread, and the file `descriptors`."""
         self._poll = select.poll()
         self._sockets: dict[int, Socket] = {}
-        self._to_recheck: list[Socket] = []
-        for socket in (*self._two_way, *receiving):
+        self._is_router: dict[Socket, bool] = {}
+        self._to_recheck: dict[Socket, int] = {}
+        """The sockets that may have messages without an edge. Each value is READABLE, as zmq_poll expects."""
+        for socket in receiving:
             self.add(socket)
         for fd in descriptors:
             self.add_descriptor(fd)
 
     def add(self, socket: Socket) -> None:
-        """Add a socket that is never sent on."""
-        fd = _descriptor(socket)
+        fd = descriptor_of(socket)
         self._sockets[fd] = socket
+        self._is_router[socket] = socket.type == zmq.ROUTER
         self._poll.register(fd, select.POLLIN)
-        self._to_recheck.append(socket)
+        self._to_recheck[socket] = READABLE
 
     def add_descriptor(self, fd: int) -> None:
         self._poll.register(fd, select.POLLIN)
 
-    def note_send(self, socket: Socket) -> None:
-        """Make the next `wait` check `socket` for messages. Call this after sending on a socket that is not in
-        `two_way`.
-
-        A send can reset the readiness of the socket's descriptor, even though a message is waiting.
-        """
-        if socket not in self._to_recheck:
-            self._to_recheck.append(socket)
-
     def remove(self, socket: Socket) -> None:
         """Stop waiting for the socket. Call this before closing it."""
-        fd = _descriptor(socket)
-        del self._sockets[fd]
+        fd = descriptor_of(socket)
+        del self._sockets[fd], self._is_router[socket]
         self._poll.unregister(fd)
-        self._to_recheck = [other for other in self._to_recheck if other is not socket]
+        self._to_recheck.pop(socket, None)
 
     def wait(self, timeout_ms: float) -> set[Socket | int]:
         """Return the sockets that have messages and the descriptors that are readable, or none after `timeout_ms`."""
-        ready: set[Socket | int] = {socket for socket in self._to_recheck if has_message(socket)}
+        if self._to_recheck:
+            self._to_recheck = dict(_ready([*self._to_recheck.items()], 0))
+        ready: set[Socket | int] = {*self._to_recheck}
         for fd, _ in self._poll.poll(0 if ready else timeout_ms):
-            socket = self._sockets.get(fd)
-            if socket is None:
+            if fd not in self._sockets:
                 ready.add(fd)
-            elif has_message(socket):
+            elif _ready([(socket := self._sockets[fd], READABLE)], 0):
                 ready.add(socket)
-        self._to_recheck = [*self._two_way, *(source for source in ready if not isinstance(source, int))]
+                self._to_recheck[socket] = READABLE
         return ready
 
+    def drain(self, socket: Socket) -> list[list[bytes]]:
+        """Call `drain`. If that empties the socket, the next `wait` need not check it."""
+        messages = drain(socket, is_router=self._is_router[socket])
+        if len(messages) < limits.DRAIN_MESSAGES_MAX:
+            self._to_recheck.pop(socket, None)
+        return messages
 
-def _descriptor(socket: Socket) -> int:
-    fd = socket.getsockopt(zmq.FD)
-    assert isinstance(fd, int)
-    return fd
+    def send(self, socket: Socket, *frames: bytes) -> bool:
+        """Call `try_send`, and make the next `wait` check the socket."""
+        self._to_recheck[socket] = READABLE
+        return try_send(socket, *frames)
+
+    def note_send(self, socket: Socket) -> None:
+        """Make the next `wait` check a socket that was used without `send` or `drain`."""
+        self._to_recheck[socket] = READABLE
+
+
+def descriptor_of(socket: Socket) -> int:
+    return int(_get(socket, zmq.FD))
 
 
 def has_message(socket: Socket) -> bool:
     """Whether a receive would return at once."""
-    events = socket.getsockopt(zmq.EVENTS)
-    assert isinstance(events, int)
-    return events & READABLE != 0
+    return bool(_ready([(socket, READABLE)], 0))
 
 
-def try_send(socket: Socket, *frames: bytes) -> bool:
+def try_send(socket: Socket, frame: bytes, *more_frames: bytes) -> bool:
     """Send without blocking. Return False if nothing was sent, because the peer is unknown or its queue is full."""
     try:
-        for frame in frames[:-1]:
-            socket.send(frame, _MORE)
-        socket.send(frames[-1], DONTWAIT)
+        for following in more_frames:
+            _send(socket, frame, _MORE)
+            frame = following
+        _send(socket, frame, DONTWAIT)
     except zmq.Again:
         return False
     except zmq.ZMQError as error:
@@ -401,15 +409,23 @@ def drain_monitor(monitor: Socket) -> bool:
     return found
 
 
-def drain(socket: Socket, messages_max: int = limits.DRAIN_MESSAGES_MAX) -> Iterator[list[bytes]]:
-    """Yield up to `messages_max` pending messages, each as a list of frames.
+def drain(socket: Socket, *, is_router: bool = False) -> list[list[bytes]]:
+    """Return up to DRAIN_MESSAGES_MAX pending messages, each as a list of frames.
 
-    Call this only when the socket is readable, because a receive that finds nothing costs an exception.
+    Call this only when the socket is readable, because a receive that finds nothing costs an exception. `is_router`
+    saves two queries for each message, because a routing id is never the last frame.
     """
-    for _ in range(messages_max):
-        try:
-            yield socket.recv_multipart(DONTWAIT)
-        except zmq.Again:
-            return
-        if not has_message(socket):
-            return
+    messages: list[list[bytes]] = []
+    try:
+        while True:
+            frames = [_receive(socket, DONTWAIT)]
+            if is_router:
+                frames.append(_receive(socket, DONTWAIT))
+            # A socket with unread frames of a message is readable, so the first query usually settles both.
+            while (is_readable := _ready([(socket, READABLE)], 0)) and _get(socket, zmq.RCVMORE):
+                frames.append(_receive(socket, DONTWAIT))
+            messages.append(frames)
+            if not is_readable or len(messages) == limits.DRAIN_MESSAGES_MAX:
+                return messages
+    except zmq.Again:
+        return messages

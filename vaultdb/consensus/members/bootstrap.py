@@ -123,8 +123,7 @@ class _Bootstrap:
 
     def send(self, message: bytes) -> bool:
         assert self._local is not None
-        self._waiter.note_send(self._local)
-        return sockets.try_send(self._local, ipc.API, message)
+        return self._waiter.send(self._local, ipc.API, message)
 
     def _reply_to_api(self, local: sockets.Socket) -> None:
         """Answer the api's STATUS requests, and refuse its other requests.

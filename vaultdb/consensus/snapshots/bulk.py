@@ -65,7 +65,7 @@ class BulkConnection:
             context, source.address.endpoint, route, monitor_events=sockets.CONNECTED, curve=source.curve
         )
         self._monitor = self._dealer.get_monitor_socket(sockets.CONNECTED)
-        self._waiter = sockets.SocketPoller(two_way=[self._dealer], receiving=[self._monitor], descriptors=[stop_fd])
+        self._waiter = sockets.SocketPoller(receiving=[self._dealer, self._monitor], descriptors=[stop_fd])
 
     def __enter__(self) -> Self:
         return self
@@ -87,7 +87,7 @@ class BulkConnection:
             ahead = position + limits.SNAPSHOT_WINDOW_PIECES * limits.SNAPSHOT_PIECE_BYTES
             requested = self._request(file, requested, min(end, ahead), end)
             is_new = self._wait()
-            for frames in sockets.drain(self._dealer, limits.SNAPSHOT_WINDOW_PIECES):
+            for frames in self._waiter.drain(self._dealer):
                 piece = self._decode(frames)
                 if piece is None or (piece.file, piece.offset) != (file, position):
                     continue  # a duplicate, after a retry
@@ -114,7 +114,7 @@ class BulkConnection:
         """
         while requested < ahead and self._was_connected:
             fetch = Fetch(self._source.snapshot, file, requested, min(limits.SNAPSHOT_PIECE_BYTES, end - requested))
-            if not sockets.try_send(self._dealer, encode(self._source.me, self._source.peer, [fetch])):
+            if not self._waiter.send(self._dealer, encode(self._source.me, self._source.peer, [fetch])):
                 break  # not connected at the moment
             requested += fetch.length
         return requested
