@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from itertools import takewhile
 from typing import TypeVar
 
@@ -140,6 +140,17 @@ class AuthorizedNode(AwaitableKeys):
         if self._limiter is None or not count:
             return self
         self._limiter.admit_reads(count)
+        return self._unlimited
+
+    def reserve_writes(self, count: int, size_bytes: int) -> AuthorizedNode:
+        if self._limiter is None:
+            return self
+        self._limiter.admit_writes(count, size_bytes)
+        return self._unlimited
+
+    @cached_property
+    def _unlimited(self) -> AuthorizedNode:
+        """The node with the same rights and no limits. Redis transactions are merged only if they share this object."""
         return AuthorizedNode(self._node, self._principal, self._revalidate)
 
     def propose(

@@ -125,7 +125,12 @@ class RateLimiter:
             reads, writes = reads + read, writes + (written or not read)
         if not writes:
             self.admit_reads(reads)
-            return
+        else:
+            size_bytes = 0 if self._written_bytes is None else sum(map(effects.written_bytes, proposed))
+            self.admit_writes(writes, size_bytes, reads)
+
+    def admit_writes(self, writes: int, size_bytes: int, reads: int = 0) -> None:
+        """Charge writes and the reads that come with them, or raise Busy and charge nothing."""
         for bucket in (self._writes, self._written_bytes, self._reads if reads else None):
             if bucket is not None and not bucket.has_room():
                 raise bucket.error()
@@ -133,4 +138,4 @@ class RateLimiter:
         if self._writes is not None:
             self._writes.charge(writes)
         if self._written_bytes is not None:
-            self._written_bytes.charge(sum(map(effects.written_bytes, proposed)))
+            self._written_bytes.charge(size_bytes)

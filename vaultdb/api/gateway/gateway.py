@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from vaultdb import limits
 from vaultdb.api.gateway import archiving, backup, retention, space
@@ -110,6 +110,7 @@ class Gateway(AwaitableKeys):
         gateway records in shared memory that clients are reading. Scans, watches and history reads are not counted, so
         they set this attribute to -1 to have the same effect.
         """
+        self._change_readers = 0
         self._operations_max = limits.API_REQUESTS_MAX
         """The current limit on operations in flight. It drops when writes are slow (`_adapt_limits`)."""
         self._loop = loop
@@ -119,6 +120,7 @@ class Gateway(AwaitableKeys):
         self._consensus = IpcChannel(consensus, instance_id, numbers, counters)
         self._storage = IpcChannel(storage, instance_id, numbers, counters)
         self._writes = WriteBatcher(self._consensus, counters)
+        self.turn_listeners: dict[int, Callable[[], None]] = {}
         self._flush_soon = TickBatcher(loop, self._flush).schedule
         self._reads = ReadBatcher(
             loop, self._consensus, self._storage, counters, settings, applied, cache, lease, self._flush_soon
@@ -158,6 +160,9 @@ class Gateway(AwaitableKeys):
     def reserve_reads(self, count: int) -> Gateway:  # noqa: ARG002
         return self
 
+    def reserve_writes(self, count: int, size_bytes: int) -> Self:  # noqa: ARG002
+        return self
+
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         if (make_error := self._admission_error()) is not None:
             self._loop.call_soon(callback, None, make_error())
@@ -191,8 +196,12 @@ class Gateway(AwaitableKeys):
         """Fetch the store's changes from `from_revision` on, waiting a few seconds if there are none yet. Return None
         if storage does not reply.
         """
-        self._reads_seen = -1
-        return await self.watches.changes.fetch(from_revision)
+        self._change_readers += 1
+        try:
+            return await self.watches.changes.fetch(from_revision)
+        finally:
+            self._change_readers -= 1
+            self._reads_seen = -1
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
         """Read earlier revisions. Raises Rejected."""
@@ -374,7 +383,9 @@ class Gateway(AwaitableKeys):
 
     def sweep(self, now_ns: int) -> None:
         """Time out expired requests, and resend unanswered queries."""
-        if self._applied is not None and (self._counters.reads != self._reads_seen or len(self.watches)):
+        if self._applied is not None and (
+            self._counters.reads != self._reads_seen or len(self.watches) or self._change_readers
+        ):
             self._reads_seen = self._counters.reads
             self._applied.record_read(now_ns)
         self._consensus.sweep(now_ns)

@@ -33,7 +33,7 @@ from vaultdb.api.model.results import (
 )
 from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.token_requests import TokenAdmin
-from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
+from vaultdb.api.model.watches import ChangesReply, OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
@@ -173,6 +173,21 @@ class Node(KeyAccess, Administration, Protocol):
         ...
 
     async def backup(self, *, is_stale: bool) -> OpenBackup: ...
+
+    def reserve_writes(self, count: int, size_bytes: int) -> Node:
+        """Like `reserve_reads`, for writes of `count` keys and `size_bytes` in total."""
+        ...
+
+
+class UnrestrictedNode(Node, Protocol):
+    """The operations that a front end uses for all its clients together. The gateway documents them."""
+
+    instance_id: int
+    turn_listeners: dict[int, Callable[[], None]]
+
+    async def revision(self) -> int: ...
+
+    async def changes(self, from_revision: int) -> ChangesReply | None: ...
 
 
 def read(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> asyncio.Future[ReadValues]:

@@ -4,7 +4,7 @@ An HSET passes through these files, in this order:
 
     connection.py        receives the bytes, which parser.py turns into a request
     dispatcher.py        looks the command up, and begins a transaction because HSET must read before it writes
-    txn/coordinator.py   makes it wait, and merges it with others, if a write to the same key is in flight
+    txn/scheduler.py     makes it wait, and merges it with others, if a write to the same key is in flight
     txn/optimistic.py    reads the key, runs the handler on a buffer (txn/buffer.py), and commits if it is unchanged
     commands/hashes.py   has that handler
     replies.py           encodes the reply, which the dispatcher sends through writer.py

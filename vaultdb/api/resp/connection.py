@@ -14,13 +14,14 @@ from vaultdb import limits
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
-from vaultdb.api.model.node import Node
-from vaultdb.api.resp.dispatcher import PIPELINE_JOB, CommandDispatcher
+from vaultdb.api.model.node import UnrestrictedNode
+from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
+from vaultdb.api.resp.pipelined_writes import PIPELINE_JOB
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
@@ -51,7 +52,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
 
     def __init__(
         self,
-        node: Node,
+        node: UnrestrictedNode,
         broker: PubSubBroker,
         identity: RedisServerIdentity,
         connections_max: int,
@@ -72,7 +73,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         me = Member(identity.name, identity.host, identity.port)
         self.sentinel = Sentinel(node, identity.cluster, me, self, identity.trust)
         script_process = ScriptProcess(identity.name)
-        self.transactions = TxnCoordinator(broker, ScriptStore(node, script_process.check), script_process)
+        self.transactions = TxnCoordinator(node, broker, ScriptStore(node, script_process.check), script_process)
         self.accepted = 0
         self.started_ns = monotonic_ns()
 

@@ -6,7 +6,7 @@
     a SessionCommand   calls its handler at once
     with a plan        adds it to a batch (pipeline.py), which reaches the node in one message with those of other
                        connections
-    a KeyCommand       runs its handler in a transaction (txn/coordinator.py)
+    a KeyCommand       runs its handler in a transaction (txn/coordinator.py), with the writes that follow it
     a NodeCommand      runs its handler in a task
 
 Only one batch, transaction or task is in flight per connection. `_finish` sends its replies and dispatches again.
@@ -34,7 +34,8 @@ from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, Sess
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, lookup_command
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.parser import RespRequest
-from vaultdb.api.resp.pipeline import KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
+from vaultdb.api.resp.pipeline import COMMANDS_MAX, KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
+from vaultdb.api.resp.pipelined_writes import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import (
     QUEUED,
@@ -47,14 +48,13 @@ from vaultdb.api.resp.replies import (
 )
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
+from vaultdb.api.resp.txn.buffer import CommandCall
+from vaultdb.api.resp.txn.scheduler import may_succeed_in_parts
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import monotonic_ns
 
-PIPELINE_JOB = "Redis pipeline"
-_STEP_COMMANDS = 32
-"""How many commands are added to a batch between two checks of the time. This many GETs count as a small request."""
 _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
 )  # fmt: skip
@@ -110,6 +110,8 @@ class CommandDispatcher:
         """Whether an asynchronous operation is running. It calls `_resume` when it finishes."""
         self._gets_in_flight = 0
         """The number of GETs in the read that `_try_gets` or `try_fast_gets` has started."""
+        self._merged_max = COMMANDS_MAX
+        """The current limit of commands in one transaction. It is halved when one is refused."""
         self._task: asyncio.Future[None] | None = None
         """The task of the running operation, if it has one. The event loop keeps only a weak reference to it."""
 
@@ -155,7 +157,7 @@ class CommandDispatcher:
         for taken in range(count):
             if not waiting or batch.is_full or session.has_quit:
                 break
-            if taken and not taken % _STEP_COMMANDS and not loop_slices.has_time():
+            if taken and not taken % STEP_COMMANDS and not loop_slices.has_time():
                 if not batch.writes:
                     break
                 self.is_in_flight = True
@@ -248,17 +250,35 @@ class CommandDispatcher:
         return True
 
     def _begin_transaction(self, node: Node, command: RedisCommand, arguments: Arguments) -> None:
-        """Execute a key command as a transaction of its own. Raises CommandError or Rejected."""
+        """Execute the first waiting request, a key command, in a transaction. Raises CommandError or Rejected."""
         call = command.bind(self.session, arguments)
-        callback = partial(self._on_transaction_done, command)
-        self.session.server.transactions.begin(node, self.session, [call], {}, callback)
-
-    def _on_transaction_done(self, command: RedisCommand, outcome: TxnResult | Exception) -> None:
-        if isinstance(outcome, Exception):
-            self._finish([failure_reply(command, outcome)])
+        if len(self.waiting) > 1 and call.writes and is_mergeable(command):
+            self._task = asyncio.ensure_future(self._begin_merged(node, call))
         else:
+            callback = partial(self._on_transaction_done, [call])
+            self.session.server.transactions.begin(node, self.session, [call], {}, callback)
+
+    async def _begin_merged(self, node: Node, first: CommandCall) -> None:
+        calls = await take_mergeable(first, self.waiting, self.session, self._merged_max)
+        self._load.write_requests += sum([call.writes for call in calls]) - 1
+        callback = partial(self._on_transaction_done, calls)
+        try:
+            self.session.server.transactions.begin(node, self.session, calls, {}, callback)
+        except Exception as error:  # noqa: BLE001  it is passed to the client
+            callback(error)
+
+    def _on_transaction_done(self, calls: list[CommandCall], outcome: TxnResult | Exception) -> None:
+        if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
+            self._merged_max = min(2 * self._merged_max, COMMANDS_MAX)
             self._finish(outcome.replies)
+        elif len(calls) > 1 and may_succeed_in_parts(outcome):
+            self._merged_max = len(calls) // 2
+            self._load.write_requests -= sum([call.writes for call in calls])
+            self.waiting.extendleft([list(call.request) for call in reversed(calls)])
+            self._resume()
+        else:
+            self._finish([failure_reply(None, outcome)] * len(calls))
 
     async def _run_node_handler(self, command: NodeCommand, arguments: Arguments) -> None:
         assert self._node is not None, "internal error: a command was dispatched before login"
@@ -378,7 +398,7 @@ class CommandDispatcher:
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
         if node is None or count > KEYS_MAX:
             return False
-        if count > _STEP_COMMANDS and not loop_slices.has_time():
+        if count > STEP_COMMANDS and not loop_slices.has_time():
             self.waiting += ([b"GET", key] for key in keys)
             self.dispatch()
             return True

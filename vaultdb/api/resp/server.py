@@ -21,6 +21,8 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.runtime.logs import logger
 
 _RETRY_S = 5
+_SCRIPTS_DELAY_S = 3
+"""The script process starts with the first Redis connection, or this long after the node, whose start it would slow."""
 
 
 def _keep_alive_options() -> list[tuple[int, int, int]]:
@@ -53,6 +55,7 @@ class RedisServer:
         self._listen_error: str | None = None
         """The reason why the port could not be opened, or None."""
         self._retry_ns = 0
+        self._scripts_start_ns: int | None = monotonic_ns() + _SCRIPTS_DELAY_S * NS_PER_S
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -82,6 +85,10 @@ class RedisServer:
 
     def sweep(self, now_ns: int) -> None:
         self._connections.sweep(now_ns)
+        if self._scripts_start_ns is not None and (now_ns >= self._scripts_start_ns or self._connections.accepted):
+            self._scripts_start_ns = None
+            if not self._connections.is_stopping:
+                self._connections.transactions.script_process.start()
         if self._listen_error is not None and now_ns >= self._retry_ns and not self._connections.is_stopping:
             self._retry_ns = now_ns + _RETRY_S * NS_PER_S
             self._task = asyncio.ensure_future(self.open())

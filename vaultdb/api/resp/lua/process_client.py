@@ -60,8 +60,8 @@ class _JobBatch:
 
 
 class ScriptProcess:
-    """Executes jobs in the script process, which starts with the first job. Trial runs that only find out a script's
-    keys use a separate forked process, so that they do not delay other jobs.
+    """Executes jobs in the script process. Trial runs that only find out a script's keys use a separate forked process,
+    so that they do not delay other jobs.
     """
 
     def __init__(self, node: str) -> None:
@@ -69,6 +69,11 @@ class ScriptProcess:
         self._fork_server = _ForkServer(node)
         self._jobs, self._explorations = _RunnerSlot(self._fork_server, 0), _RunnerSlot(self._fork_server, 1)
         self._exploring = asyncio.Lock()
+
+    def start(self) -> None:
+        """Start the process ahead of the first job, which would otherwise wait up to a second for its imports."""
+        with contextlib.suppress(OSError):  # The first job tries again, and reports the error.
+            self._fork_server.start()
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         """Execute jobs and return their outcomes. A job that exceeded its limits yields JobRefused."""
@@ -123,6 +128,7 @@ class _ForkServer:
         self._node = node
         self._process: subprocess.Popen[bytes] | None = None
         self._control: socket.socket | None = None
+        self._has_forked = False
         self._forking = asyncio.Lock()
 
     async def fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
@@ -135,8 +141,8 @@ class _ForkServer:
             return await self._fork(slot)
 
     async def _fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
-        if self._control is None:
-            self._start()
+        self.start()
+        self._has_forked = True
         assert self._control is not None, "internal error: the script process was not started"
         ours, theirs = socket.socketpair()
         try:
@@ -151,8 +157,10 @@ class _ForkServer:
             raise
         return RunnerExit(*msgpack.unpackb(received)), ours
 
-    def _start(self) -> None:
-        """Start the fork server. Raises OSError."""
+    def start(self) -> None:
+        """Start the fork server, unless it is running. Raises OSError."""
+        if self._control is not None:
+            return
         control, theirs = socket.socketpair()
         try:
             with theirs:
@@ -173,6 +181,8 @@ class _ForkServer:
             self._control.close()
             self._control = None
         if self._process is not None:
+            if not self._has_forked:
+                self._process.kill()  # It may still be importing.
             self._process.wait()  # it kills its runners and exits as soon as its control socket closes
             self._process = None
 

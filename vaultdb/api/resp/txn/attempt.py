@@ -17,6 +17,7 @@ from vaultdb.api.model.results import Versioned, WriteResult
 from vaultdb.api.resp.lua.jobs import JobDone, JobOutcome, MissingData, ScriptJob
 from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, ReplyLimit, error_reply
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, LogTimeNeeded, TxnBuffer
+from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.errors import Rejected
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import wall_ms
@@ -38,6 +39,12 @@ class RedisTxn(NamedTuple):
     """
     rights: Rights | None = None
     """The rights of the client's token. `node` enforces them."""
+    ticket: Ticket | None = None
+    """The ticket with which a write waits for its turn after a conflict."""
+
+    def writable(self, keys: list[bytes]) -> list[bytes]:
+        """Return those of `keys` that the client may write. It must not hold up the writers of any other key."""
+        return keys if self.rights is None else [*filter(self.rights.may_write, keys)]
 
 
 class TxnResult(NamedTuple):

@@ -2,22 +2,20 @@
 
 Most MULTI blocks that clients build from their pipelines need not read before they write. They become a single command
 of the state machine, which cannot conflict with other writes. All other transactions, and scripts, run optimistically
-(optimistic.py). Those that wait at this node for the same keys are merged into one buffer and one write, so that many
-clients of one key do not force each other to retry.
+(optimistic.py). Those that write wait for each other, and are merged, if they share a key (scheduler.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
-from vaultdb.api.model.node import Node, write
+from vaultdb.api.model.node import Node, UnrestrictedNode, write
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
@@ -36,15 +34,11 @@ from vaultdb.api.resp.txn.attempt import (
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, TxnBuffer, compare_state
 from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN
 from vaultdb.api.resp.txn.optimistic import OptimisticExecutor
+from vaultdb.api.resp.txn.scheduler import WriteScheduler
 from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.wire.codec import pack
-
-_MERGED_MAX = 100
-"""The maximum number of waiting transactions that are merged into one write."""
-
-_Waiting = list[tuple[RedisTxn, TxnCallback]]
 
 
 class TxnSession(Protocol):
@@ -62,14 +56,13 @@ class TxnSession(Protocol):
 class TxnCoordinator:
     """The entry point for the transactions of all connections of a node."""
 
-    def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
+    def __init__(
+        self, node: UnrestrictedNode, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess
+    ) -> None:
         self.script_store = script_store
         self.script_process = script_process
         self._executor = OptimisticExecutor(broker, script_store, script_process)
-        self._waiting: dict[Any, _Waiting] = {}
-        """The transactions that wait for a transaction in flight on the same keys. They are grouped by the `Node`
-        object that enforces the client's rights, the set of keys, and the RESP version.
-        """
+        self._scheduler = WriteScheduler(node, self._executor.begin)
 
     def begin(
         self,
@@ -79,61 +72,12 @@ class TxnCoordinator:
         watched: Mapping[bytes, KeyState],
         callback: TxnCallback,
     ) -> None:
-        """Begin to execute `calls` as one optimistic transaction. Raises BadRequest or TooLarge for an invalid key."""
-        self._begin_or_wait(_make_transaction(node, session, calls, watched), partial(_finish, session, callback))
+        """Begin to execute `calls` as one optimistic transaction. Raises Rejected."""
+        self._begin(_make_transaction(node, session, calls, watched), session, callback)
 
-    def _begin_or_wait(self, transaction: RedisTxn, callback: TxnCallback) -> None:
-        """Begin a transaction, or queue it if another write to the same keys is in flight."""
-        if transaction.watched or not transaction.writes:
-            self._executor.begin(transaction, callback)
-            return
-        queue_key = (id(transaction.node), frozenset(transaction.keys), transaction.protocol)
-        waiting = self._waiting.get(queue_key)
-        if waiting is None:
-            self._waiting[queue_key] = []
-            self._executor.begin(transaction, partial(self._begin_waiting, queue_key, callback))
-        else:
-            waiting.append((transaction, callback))
-
-    def _begin_waiting(self, queue_key: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
-        """Handle the outcome of a transaction. The transactions that waited for it because they use the same keys are
-        merged into a single transaction and started, and then `callback` gets the outcome.
-        """
-        waiting = self._waiting[queue_key]
-        if waiting:
-            merged, self._waiting[queue_key] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
-            combined = merged[0][0]._replace(calls=[call for transaction, _ in merged for call in transaction.calls])
-            self._executor.begin(
-                combined, partial(self._begin_waiting, queue_key, partial(self._split_outcome, merged))
-            )
-        else:
-            del self._waiting[queue_key]
-        callback(outcome)
-
-    def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
-        """Distribute the replies of a merged transaction to the transactions that it was made of. If the merged
-        transaction was rejected, it changed nothing, and its parts are retried one by one.
-        """
-        if isinstance(outcome, TxnResult):
-            rest = iter(outcome.replies or ())
-            for transaction, callback in merged:
-                callback(TxnResult([next(rest) for _ in transaction.calls], outcome.revision))
-        elif len(merged) > 1 and isinstance(outcome, Rejected | CommandError):
-            self._execute_serially(deque(merged))
-        else:
-            for _, callback in merged:
-                callback(outcome)
-
-    def _execute_serially(self, rest: deque[tuple[RedisTxn, TxnCallback]]) -> None:
-        """Execute transactions one after another. Concurrently, they would conflict on their keys and have to retry."""
-        transaction, callback = rest.popleft()
-
-        def on_done(outcome: TxnResult | Exception) -> None:
-            if rest:
-                self._execute_serially(rest)
-            callback(outcome)
-
-        self._executor.begin(transaction, on_done)
+    def _begin(self, transaction: RedisTxn, session: TxnSession, callback: TxnCallback) -> None:
+        begin = self._scheduler.submit if transaction.writes else self._executor.begin
+        begin(transaction, partial(_finish, session, callback))
 
     # MULTI and EXEC.
 
@@ -197,7 +141,7 @@ class TxnCoordinator:
         idempotency_key.nth(ATTEMPTS_MAX)  # raises if the longest derived key is too long
         transaction = _make_transaction(node, session, [call], {})._replace(idempotency_key=idempotency_key)
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
-        self._executor.begin(transaction, partial(_finish, session, partial(_resolve_future, future)))
+        self._begin(transaction, session, partial(_resolve_future, future))
         try:
             replies = (await future).replies
         except CommandError as refused:
@@ -221,9 +165,7 @@ class TxnCoordinator:
 def _make_transaction(
     node: Node, session: TxnSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
 ) -> RedisTxn:
-    """Build a transaction with the session's read level and rights. Raises BadRequest or TooLarge for an invalid
-    key.
-    """
+    """Build a transaction with the session's read level and rights. Raises Rejected."""
     keys = list(dict.fromkeys([*watched, *[key for call in calls for key in call.keys]]))
     for key in keys:
         commands.check_key(key)
@@ -231,7 +173,23 @@ def _make_transaction(
     level = LINEARIZABLE if writes or watched else session.level
     principal = None if session.login is None else session.login.principal
     rights = None if principal is None else principal.rights
+    if writes and principal is not None:
+        node = charge(node, calls)
     return RedisTxn(node, calls, keys, writes, watched, level, session.protocol, rights=rights)
+
+
+def charge(node: Node, calls: Sequence[CommandCall]) -> Node:
+    """Charge commands to the token's limits, and return a node that does not charge their retries and pages. Raises
+    Busy. What a script does is not known in advance, so its reads and commits are charged instead.
+    """
+    if any(call.is_script for call in calls):
+        return node
+    writes = [call for call in calls if call.writes]
+    unlimited = node.reserve_reads(sum([len(call.keys) for call in calls if not call.writes]))
+    if not writes:
+        return cast(Node, unlimited)
+    size_bytes = sum([len(argument) for call in writes for argument in call.request[1:]])
+    return node.reserve_writes(sum([len(call.keys) or 1 for call in writes]), size_bytes)
 
 
 def _finish(session: TxnSession, callback: TxnCallback, outcome: TxnResult | Exception) -> None:

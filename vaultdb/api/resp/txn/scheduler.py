@@ -1,0 +1,155 @@
+"""Orders the optimistic writes of one node, so that they do not force each other to retry.
+
+Each key has a queue of *batches*, oldest first. A batch runs when it is first in all its queues and, if other nodes
+compete for its keys, when it is this node's turn (tickets.py). Until then, it absorbs the transactions of the same
+token that share a key with it. They run on one buffer, and share one commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count, islice
+
+from vaultdb.api.model.callbacks import run_callbacks
+from vaultdb.api.model.node import UnrestrictedNode
+from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.txn.attempt import RedisTxn, TxnCallback, TxnResult
+from vaultdb.api.resp.txn.tickets import Ticket
+from vaultdb.errors import Busy, Rejected, TooMuchAtOnce, Unavailable
+
+_CALLS_MAX = 1_000
+_SCRIPT_CALLS_MAX = 100
+"""The maximum number of commands that are merged. Merged scripts share one limit on their processor time."""
+_NO_KEYS = [b""]
+"""Scripts that declare no keys share this queue, because they may well use the same ones."""
+
+_Member = tuple[RedisTxn, TxnCallback]
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    number: int
+    kind: tuple[int, int, bool]
+    """What its transactions have in common: the node that enforces their rights, the RESP version, and whether they
+    contain scripts.
+    """
+    room: int
+    """The number of commands that it can still absorb."""
+    parts: list[list[_Member]] = field(default_factory=lambda: [[]])
+    """The transactions that have yet to run. There is one part, unless the batch was refused and has been split."""
+    keys: set[bytes] = field(default_factory=set)
+    blocked_keys: int = 0
+    """The number of queues in which it is not first."""
+
+
+class WriteScheduler:
+    """Queues and merges the transactions that write to the same keys."""
+
+    def __init__(self, node: UnrestrictedNode, execute: Callable[[RedisTxn, TxnCallback], None]) -> None:
+        self._node = node
+        self._execute = execute
+        self._numbers = count()
+        self._queues: dict[bytes, list[_Batch]] = {}
+        self._spare_tickets: dict[Ticket, Collection[bytes]] = {}
+        """The tickets that finished batches have left in the line for the next batch, each with its keys."""
+
+    def submit(self, transaction: RedisTxn, callback: TxnCallback) -> None:
+        keys = transaction.writable(transaction.keys) if transaction.keys else _NO_KEYS
+        if transaction.watched or transaction.idempotency_key is not None:
+            keys = []  # It needs a commit of its own, and competes for it like a transaction of another node.
+        is_script = any(call.is_script for call in transaction.calls)
+        kind = (id(transaction.node), transaction.protocol, is_script)
+        batch = self._find_batch(keys, kind, len(transaction.calls))
+        is_new = batch is None
+        if batch is None:
+            batch = _Batch(next(self._numbers), kind, _SCRIPT_CALLS_MAX if is_script else _CALLS_MAX)
+        batch.parts[0].append((transaction, callback))
+        batch.room -= len(transaction.calls)
+        for key in keys:
+            if key not in batch.keys:
+                batch.keys.add(key)
+                queue = self._queues.setdefault(key, [])
+                batch.blocked_keys += bool(queue)
+                queue.append(batch)
+        if is_new and not batch.blocked_keys:
+            self._start(batch)
+
+    def _find_batch(self, keys: list[bytes], kind: tuple[int, int, bool], calls: int) -> _Batch | None:
+        """Return a batch that can absorb a transaction. A batch may wait only for older ones, which rules out deadlock
+        and starvation, and for none once it waits for its turn.
+        """
+        queues = {key: self._queues[key] for key in keys if key in self._queues}
+        for batch in max(queues.values(), key=lambda queue: queue[-1].number, default=()):
+            if batch.kind == kind and batch.room >= calls:
+                ahead = [queue[-1].number for key, queue in queues.items() if key not in batch.keys]
+                if not ahead or (batch.blocked_keys and max(ahead) < batch.number):
+                    return batch
+        return None
+
+    def _start(self, batch: _Batch) -> None:
+        for ticket, keys in self._spare_tickets.items():
+            if not batch.keys.isdisjoint(keys):
+                del self._spare_tickets[ticket]
+                ticket.wait(partial(self._run, batch, ticket))
+                return
+        self._run(batch, Ticket(self._node))
+
+    def _run(self, batch: _Batch, ticket: Ticket) -> None:
+        batch.room = -1
+        members = batch.parts.pop(0)
+        merged = members[0][0]._replace(
+            calls=[call for transaction, _ in members for call in transaction.calls],
+            keys=list({key: None for transaction, _ in members for key in transaction.keys}),
+            ticket=ticket,
+        )
+        self._execute(merged, partial(self._on_outcome, batch, members, ticket))
+
+    def _on_outcome(
+        self, batch: _Batch, members: list[_Member], ticket: Ticket, outcome: TxnResult | Exception
+    ) -> None:
+        if len(members) > 1 and may_succeed_in_parts(outcome):
+            _, _, is_script = batch.kind
+            size = 1 if is_script else (len(members) + 1) // 2  # An endless script would use its whole limit each time.
+            batch.parts[:0] = [members[at : at + size] for at in range(0, len(members), size)]
+            members = []
+        if ticket.has_rejoined:
+            self._spare_tickets[ticket] = batch.keys
+            ticket.wait(partial(self._discard, ticket))
+        else:
+            ticket.leave()
+        if batch.parts:
+            self._start(batch)
+        else:
+            self._remove(batch)
+        if len(members) > 1 and isinstance(outcome, TxnResult):
+            replies = iter(outcome.replies or ())
+            run_callbacks(
+                (callback, outcome._replace(replies=list(islice(replies, len(transaction.calls)))))
+                for transaction, callback in members
+            )
+        else:
+            run_callbacks((callback, outcome) for _, callback in members)
+
+    def _discard(self, ticket: Ticket) -> None:
+        del self._spare_tickets[ticket]
+        ticket.leave()
+
+    def _remove(self, batch: _Batch) -> None:
+        for key in batch.keys:
+            queue = self._queues[key]
+            del queue[0]
+            if not queue:
+                del self._queues[key]
+                continue
+            queue[0].blocked_keys -= 1
+            if not queue[0].blocked_keys:
+                self._start(queue[0])
+
+
+def may_succeed_in_parts(outcome: TxnResult | Exception) -> bool:
+    """Return whether merged commands did nothing, for a reason that may lie in their number or in only one of them."""
+    if isinstance(outcome, Unavailable | Busy):
+        return isinstance(outcome, TooMuchAtOnce)
+    return isinstance(outcome, Rejected | CommandError)
