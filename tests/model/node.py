@@ -45,5 +45,6 @@ class ListeningNode(MemoryNode):
         self._redis.abort_all()
         await self._redis.wait_closed()
         self._redis.broker.close()
+        self._redis.blocked_clients.close()
         self._redis.transactions.script_process.close()
         await super()._shut_down()

@@ -15,6 +15,8 @@ GET and SET translate to a single read or write (plans.py), so they need no tran
     command.py, usage.py, arguments.py   how a command is defined and its arguments are parsed
     commands/, native/                   the commands of Redis, and VaultDB's own
     lua/, pubsub/                        scripts; messages and keyspace notifications
+    merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
+    long_replies.py                      encodes replies with many elements in time slices
     sentinel.py                          directs Sentinel clients to a node that works
     server.py                            the listening sockets
     session.py, login.py                 the state of one connection

@@ -7,6 +7,7 @@ connection has at most one, and a sweep over all connections runs several times 
 from __future__ import annotations
 
 import asyncio
+import select
 from collections.abc import Collection
 from typing import cast
 
@@ -15,13 +16,14 @@ from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import UnrestrictedNode
+from vaultdb.api.resp.blocking import BlockedClients
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
+from vaultdb.api.resp.merging import PIPELINE_JOB
 from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
-from vaultdb.api.resp.pipelined_writes import PIPELINE_JOB
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
@@ -74,6 +76,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.sentinel = Sentinel(node, identity.cluster, me, self, identity.trust)
         script_process = ScriptProcess(identity.name)
         self.transactions = TxnCoordinator(node, broker, ScriptStore(node, script_process.check), script_process)
+        self.blocked_clients = BlockedClients(node, self.transactions)
         self.accepted = 0
         self.started_ns = monotonic_ns()
 
@@ -147,7 +150,9 @@ class RedisConnection(asyncio.Protocol):
         if connections.authenticator is not None:
             login = RedisLogin(connections.authenticator, self._load, client_common_name(transport))
             session.login = self._subscriber.login = login
-        self.dispatcher = CommandDispatcher(connections.node, session, self._writer.write, self._update_state)
+        self.dispatcher = CommandDispatcher(
+            connections.node, session, self._writer.write, self._update_state, self._has_hung_up
+        )
         if len(connections.open) >= connections.connections_max:
             self.transport.write(error("ERR max number of clients reached"))  # clients recognize this exact text
             connections.counters.redis.refused += 1
@@ -165,6 +170,7 @@ class RedisConnection(asyncio.Protocol):
         self._is_ending = True
         self._unparsed.clear()
         self.dispatcher.waiting.clear()
+        self.dispatcher.stop_blocking()
         self._subscriber.close()
         self._watches.close()
         self._load.close()
@@ -195,8 +201,17 @@ class RedisConnection(asyncio.Protocol):
         this ends both directions.
         """
         self._is_ending = True
+        self.dispatcher.stop_blocking()
         self._update_state()
         return not self.transport.is_closing() and self.transport.can_write_eof()
+
+    def _has_hung_up(self) -> bool:
+        """Return whether the client has disconnected while reading is paused, which the transport does not report."""
+        if not self._is_read_paused or self.transport.is_closing():
+            return False
+        poll = select.poll()
+        poll.register(self.transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
+        return bool(poll.poll(0))
 
     def pause_writing(self) -> None:
         self._fast_get_level = None
@@ -213,6 +228,7 @@ class RedisConnection(asyncio.Protocol):
 
     def begin_shutdown(self) -> None:
         self._fast_get_level = None
+        self.dispatcher.stop_blocking()
         if not self.dispatcher.is_busy and not self.dispatcher.is_write_paused:
             self.deadline_ns = monotonic_ns() + SHUTDOWN_GRACE_MS * NS_PER_MS
 
@@ -222,6 +238,7 @@ class RedisConnection(asyncio.Protocol):
         self._is_ending = True
         self._unparsed.clear()
         self.dispatcher.waiting.clear()
+        self.dispatcher.stop_blocking()
         self._update_state()
 
     def on_deadline(self) -> None:

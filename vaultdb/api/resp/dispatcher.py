@@ -6,7 +6,8 @@
     a SessionCommand   calls its handler at once
     with a plan        adds it to a batch (pipeline.py), which reaches the node in one message with those of other
                        connections
-    a KeyCommand       runs its handler in a transaction (txn/coordinator.py), with the writes that follow it
+    a KeyCommand       runs its handler in a transaction (txn/coordinator.py), with those that follow (merging.py)
+    that can block     runs in a task, which repeats that transaction until it finds something (blocking.py)
     a NodeCommand      runs its handler in a task
 
 Only one batch, transaction or task is in flight per connection. `_finish` sends its replies and dispatches again.
@@ -30,12 +31,14 @@ from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.blocking import CANCELLED, Waiter
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, lookup_command
 from vaultdb.api.resp.login import RedisLogin
+from vaultdb.api.resp.long_replies import encode_in_slices, is_long
+from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import COMMANDS_MAX, KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
-from vaultdb.api.resp.pipelined_writes import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import (
     QUEUED,
@@ -77,9 +80,11 @@ class CommandDispatcher:
         session: RedisSession,
         send: Callable[[bytes], None],
         on_progress: Callable[[], None],
+        has_hung_up: Callable[[], bool],
     ) -> None:
         """`send` writes to the client, and may set `is_write_paused` if the client must read its replies before it gets
-        more. `on_progress` is called whenever an asynchronous operation has advanced or finished.
+        more. `on_progress` is called whenever an asynchronous operation has advanced or finished. `has_hung_up` is
+        checked before a blocking command takes anything.
         """
         self.session = session
         self.waiting: deque[RespRequest] = deque()
@@ -106,6 +111,8 @@ class CommandDispatcher:
         self._broker = session.subscriber.broker
         self._send = send
         self._on_progress = on_progress
+        self._has_hung_up = has_hung_up
+        self._may_block = True
         self.is_in_flight = False
         """Whether an asynchronous operation is running. It calls `_resume` when it finishes."""
         self._gets_in_flight = 0
@@ -252,7 +259,12 @@ class CommandDispatcher:
     def _begin_transaction(self, node: Node, command: RedisCommand, arguments: Arguments) -> None:
         """Execute the first waiting request, a key command, in a transaction. Raises CommandError or Rejected."""
         call = command.bind(self.session, arguments)
-        if len(self.waiting) > 1 and call.writes and is_mergeable(command):
+        if command.blocks and isinstance(command, KeyCommand):
+            waiter = self.session.waiter = Waiter(self.session, command, call, self._has_hung_up)
+            if not self._may_block:
+                waiter.end(CANCELLED)
+            self._task = asyncio.ensure_future(self._run_blocking(node, waiter))
+        elif len(self.waiting) > 1 and is_mergeable(command):
             self._task = asyncio.ensure_future(self._begin_merged(node, call))
         else:
             callback = partial(self._on_transaction_done, [call])
@@ -260,7 +272,7 @@ class CommandDispatcher:
 
     async def _begin_merged(self, node: Node, first: CommandCall) -> None:
         calls = await take_mergeable(first, self.waiting, self.session, self._merged_max)
-        self._load.write_requests += sum([call.writes for call in calls]) - 1
+        self._load.write_requests += sum([call.writes for call in calls[1:]])
         callback = partial(self._on_transaction_done, calls)
         try:
             self.session.server.transactions.begin(node, self.session, calls, {}, callback)
@@ -271,7 +283,10 @@ class CommandDispatcher:
         if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._merged_max = min(2 * self._merged_max, COMMANDS_MAX)
-            self._finish(outcome.replies)
+            if is_long(outcome.replies):
+                self._task = asyncio.ensure_future(self._finish_in_slices(outcome.replies))
+            else:
+                self._finish(outcome.replies)
         elif len(calls) > 1 and may_succeed_in_parts(outcome):
             self._merged_max = len(calls) // 2
             self._load.write_requests -= sum([call.writes for call in calls])
@@ -279,6 +294,27 @@ class CommandDispatcher:
             self._resume()
         else:
             self._finish([failure_reply(None, outcome)] * len(calls))
+
+    async def _run_blocking(self, node: Node, waiter: Waiter) -> None:
+        try:
+            reply = await self.session.server.blocked_clients.execute(node, waiter)
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
+            reply = failure_reply(None, error)
+        self.session.waiter = None
+        if waiter.blocked is not None:
+            self._started_ns = monotonic_ns()  # Waiting does not make a request slow.
+        if reply is CANCELLED:
+            self.session.has_quit = True
+            self.waiting.clear()
+            self._resume()
+        else:
+            await self._finish_in_slices([reply])
+
+    def stop_blocking(self) -> None:
+        """Cancel the current and any later blocking command, because the client may never read what it takes."""
+        self._may_block = False
+        if self.session.waiter is not None:
+            self.session.waiter.end(CANCELLED)
 
     async def _run_node_handler(self, command: NodeCommand, arguments: Arguments) -> None:
         assert self._node is not None, "internal error: a command was dispatched before login"
@@ -290,6 +326,13 @@ class CommandDispatcher:
             reply = failure_reply(command, error)
         status, self.session.batch_status = self.session.batch_status, 200
         self._finish([reply], status)
+
+    async def _finish_in_slices(self, replies: list[Reply]) -> None:
+        try:
+            replies = await encode_in_slices(replies, self.session.protocol)
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
+            replies = [failure_reply(None, error)] * len(replies)
+        self._finish(replies)
 
     def _finish(self, replies: list[Reply], status: int = 200) -> None:
         """Send the replies of the operation in flight, and continue with the waiting requests. `status` is the HTTP

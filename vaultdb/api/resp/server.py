@@ -108,6 +108,7 @@ class RedisServer:
         await self._listeners.abort_handshakes()
         await self._connections.wait_closed()
         self._connections.broker.close()
+        self._connections.blocked_clients.close()
         self._connections.subscriber_counts.close()
         self._connections.sentinel.close()
         self._connections.transactions.script_process.close()

@@ -11,6 +11,7 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.resp.arguments import parse_integer
+from vaultdb.api.resp.blocking import BlockedClients, Waiter
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
@@ -61,6 +62,7 @@ class RedisServerState(Protocol):
     subscriber_counts: SubscriberCounts
     sentinel: Sentinel
     transactions: TxnCoordinator
+    blocked_clients: BlockedClients
     counters: ApiCounters
     connections_max: int
     accepted: int
@@ -118,6 +120,12 @@ class RedisSession:
     """The number of upcoming commands that get no reply (CLIENT REPLY), or SUPPRESS_ALL."""
     login: RedisLogin | None = None
     """The login state, or None if the node requires no tokens."""
+    waiter: Waiter | None = None
+    """The blocking command in progress."""
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.waiter is not None and self.waiter.blocked is not None
 
     @property
     def local_address(self) -> str:

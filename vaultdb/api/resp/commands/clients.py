@@ -1,4 +1,4 @@
-"""Commands about the other clients of this node: CLIENT LIST, CLIENT KILL and SLOWLOG.
+"""Commands about the other clients of this node: CLIENT LIST, CLIENT KILL, CLIENT UNBLOCK and SLOWLOG.
 
 If tokens are required, a client sees and kills only the connections of its own token, unless it has a right to more.
 """
@@ -11,7 +11,7 @@ from vaultdb.api.auth.rights import ALL_RIGHTS, MEMBERS, METRICS, Rights
 from vaultdb.api.load.slow_log import SlowRequest
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import SessionCommand, Subcommands
-from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
+from vaultdb.api.resp.replies import NULL_ARRAY, OK, SYNTAX, CommandError, Reply, error
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
 from vaultdb.runtime.logs import audit_logger
@@ -45,7 +45,7 @@ def client_info(session: RedisSession) -> bytes:
         "addr": session.address,
         "name": session.name.decode(),
         "age": _age_s(session),
-        "flags": "P" if subscriber.count else "N" if queue is None else "x",
+        "flags": "b" if session.is_blocked else "P" if subscriber.count else "N" if queue is None else "x",
         "db": session.database,
         "sub": len(subscriber.channels),
         "psub": len(subscriber.patterns),
@@ -82,6 +82,19 @@ def client_kill(session: RedisSession, arguments: Arguments) -> Reply:
         session.has_quit = True  # it still gets this reply
     session.server.kill({one.client_id for one in killed if one is not session})
     return len(killed)
+
+
+def client_unblock(session: RedisSession, arguments: Arguments) -> Reply:
+    reason = arguments[1].upper() if len(arguments) > 1 else b"TIMEOUT"
+    if reason not in (b"TIMEOUT", b"ERROR") or len(arguments) > 2:
+        raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    client_id = parse_integer(arguments[0])
+    reply = NULL_ARRAY if reason == b"TIMEOUT" else error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+    for one in _sessions(session, MEMBERS):
+        if one.client_id == client_id and one.waiter is not None:
+            one.waiter.end(reply)
+            return 1
+    return 0
 
 
 def _kill_filter(session: RedisSession, option: bytes, value: bytes) -> Callable[[RedisSession], bool]:

@@ -9,7 +9,7 @@ from functools import partial
 from vaultdb.api.resp import login
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import SessionCommand, Subcommands, reply_ok
-from vaultdb.api.resp.commands.clients import client_info, client_kill, client_list
+from vaultdb.api.resp.commands.clients import client_info, client_kill, client_list, client_unblock
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
 from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession, parse_database
 
@@ -127,6 +127,7 @@ _CLIENT = Subcommands(
         "INFO": lambda session, _: client_info(session),
         "LIST ...": client_list,
         "KILL filter ...": client_kill,
+        "UNBLOCK client-id [TIMEOUT | ERROR]": client_unblock,
         "REPLY (ON | OFF | SKIP)": _client_reply,
         "NO-EVICT (ON | OFF)": reply_ok,
         "NO-TOUCH (ON | OFF)": reply_ok,

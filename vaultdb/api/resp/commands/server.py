@@ -84,7 +84,7 @@ def _sections(session: RedisSession) -> dict[str, dict[str, object]]:
         "Clients": {
             "connected_clients": len(server.sessions()),
             "maxclients": server.connections_max,
-            "blocked_clients": 0,
+            "blocked_clients": sum(one.is_blocked for one in server.sessions()),
         },
         "Memory": {"used_memory": memory_bytes, "used_memory_human": f"{memory_bytes / 2**20:.2f}M", "maxmemory": 0},
         "Persistence": {"loading": 0, "aof_enabled": 1},

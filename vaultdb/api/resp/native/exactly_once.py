@@ -38,7 +38,7 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             inner_plan = inner.plan(rest) if inner.writes and inner.plan is not None else None
             if isinstance(inner_plan, WritePlan) and inner_plan.idempotency_key is None:
                 return inner_plan._replace(idempotency_key=idempotency_key)
-            writes_keys = inner.writes and isinstance(inner, KeyCommand)
+            writes_keys = inner.writes and isinstance(inner, KeyCommand) and not inner.blocks
             if writes_keys and inner_plan is None and idempotency_key.key:
                 return None
             if idempotency_key.session and writes_keys:

@@ -1,4 +1,4 @@
-"""Merges the consecutive commands of a pipeline that read before they write, such as HSET, into one transaction."""
+"""Merges the consecutive commands of a pipeline that need a transaction, such as HSET, into a single one."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from vaultdb import limits
 from vaultdb.api.resp.command import KeyCommand, RedisCommand
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.api.resp.parser import RespRequest
+from vaultdb.api.resp.pipeline import KEYS_MAX
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.runtime import loop_slices
@@ -26,11 +27,11 @@ def is_mergeable(command: RedisCommand) -> bool:
 async def take_mergeable(
     first: CommandCall, waiting: deque[RespRequest], session: RedisSession, count_max: int
 ) -> list[CommandCall]:
-    """Remove the requests that can share a commit with `first` from the head of `waiting`, and return all calls."""
+    """Remove the requests that can share a transaction with `first` from the head of `waiting`, and return all calls."""
     calls, keys, size_bytes = [first], set(first.keys), sum(map(len, first.request))
     while waiting and len(calls) < count_max:
         size_bytes += sum(map(len, waiting[0]))
-        if size_bytes > _REQUEST_BYTES_MAX or (call := _mergeable_call(waiting[0], session, keys)) is None:
+        if size_bytes > _REQUEST_BYTES_MAX or (call := _mergeable_call(waiting[0], session, first, keys)) is None:
             break
         waiting.popleft()
         calls.append(call)
@@ -40,12 +41,16 @@ async def take_mergeable(
     return calls
 
 
-def _mergeable_call(request: RespRequest, session: RedisSession, keys: set[bytes]) -> CommandCall | None:
+def _mergeable_call(
+    request: RespRequest, session: RedisSession, first: CommandCall, keys: set[bytes]
+) -> CommandCall | None:
     command = COMMANDS.get(request[0].upper())
     if command is None or not is_mergeable(command) or not command.accepts(len(request)):
         return None
     try:
         call = command.bind(session, request[1:])
+        if not first.writes:
+            return None if call.writes or len(keys) + len(call.keys) > KEYS_MAX else call
         if call.writes and call.plan() is None:
             return call
     except Exception:  # noqa: BLE001  the dispatcher tries again and reports the error

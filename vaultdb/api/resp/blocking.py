@@ -1,0 +1,234 @@
+"""Executes the commands that can wait, such as BLPOP and XREADGROUP.
+
+A waiter tries its command as an ordinary transaction. If the handler finds nothing, it returns Blocked, and the waiter
+tries again when one of its keys changes. One task per node follows the history of changes, so a write through any node
+wakes it, and a change of leader goes unnoticed. A waiter is registered before its first try, and so misses no change.
+
+A try that has been proposed cannot be cancelled. A timeout therefore takes effect only once its outcome is known, and
+an unknown outcome is reported, not retried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import islice
+from typing import Protocol
+
+from vaultdb.api.model.callbacks import critical_task
+from vaultdb.api.model.node import Node, UnrestrictedNode
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, Reply
+from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
+from vaultdb.api.resp.txn.commits import TRY_AGAIN
+from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
+from vaultdb.errors import Busy, Rejected, Unauthorized, Unavailable
+from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
+from vaultdb.runtime import loop_slices
+
+CANCELLED = object()
+"""The result of a command that has taken nothing because its connection is ending. As in Redis, it gets no reply."""
+_RETRY_S = 0.2
+_TOKEN_CHECK_S = 1
+"""How often an idle waiter checks that its token is still valid. It also does so before each try."""
+_JOB = "blocked Redis clients"
+_STREAM = "stream"
+_KINDS = {"list": "list", "sorted-set": "zset", "stream": _STREAM}
+"""The type of key that the blocking commands of each group wait for."""
+
+
+class BlockingCommand(Protocol):
+    group: str
+
+    def execute(self, arguments: Arguments, buffer: TxnBuffer) -> Reply: ...
+
+
+class Waiter:
+    """One blocking command of one connection, from its first try until its reply."""
+
+    def __init__(
+        self, session: TxnSession, command: BlockingCommand, call: CommandCall, has_hung_up: Callable[[], bool]
+    ) -> None:
+        self._has_hung_up = has_hung_up
+        self.session = session
+        self.call = call._replace(execute=self._execute)
+        self.kind = _KINDS[command.group]
+        self.blocked: Blocked | None = None
+        """The result of the first try, if it has found nothing."""
+        self.is_due = False
+        """Whether a key has changed since the latest try began."""
+        self.final_reply: Reply = None
+        """The reply to send unless a try in flight succeeds. It is None while the waiter may go on."""
+        self._command = command
+        self._principal = None if session.login is None else session.login.principal
+        self._wakeup = asyncio.Event()
+
+    def wake(self) -> None:
+        self.is_due = True
+        self._wakeup.set()
+
+    def end(self, reply: Reply = NULL_ARRAY) -> None:
+        self.final_reply = reply
+        self._wakeup.set()
+
+    async def sleep(self) -> None:
+        """Wait until there may be something to do."""
+        loop = asyncio.get_running_loop()
+        timer = None if self._principal is None else loop.call_later(_TOKEN_CHECK_S, self._wakeup.set)
+        await self._wakeup.wait()
+        self._wakeup.clear()
+        if timer is not None:
+            timer.cancel()
+
+    async def check_token(self) -> None:
+        """Raise Unauthorized if the token is no longer valid, or Unavailable if that cannot be known now."""
+        if (login := self.session.login) is not None and not login.authenticator.is_fresh:
+            await login.authenticator.refresh()
+        self._check_cached_token()
+
+    def _check_cached_token(self) -> None:
+        login = self.session.login
+        if login is not None and self._principal is not None and not login.authenticator.is_current(self._principal):
+            raise Unauthorized("the token was revoked, expired or got different rights while the command was blocked")
+
+    def _execute(self, buffer: TxnBuffer) -> Reply:
+        """Run the handler. This is the last moment at which a try can be cancelled."""
+        blocked, arguments = self.blocked, list(self.call.request[1:])
+        if self._has_hung_up():
+            self.end(CANCELLED)
+        is_plain_read = blocked is None and self.kind == _STREAM and b"BLOCK" not in map(bytes.upper, arguments)
+        if self.final_reply is not None and not is_plain_read:
+            return blocked or Blocked((), 0)
+        if blocked is None:
+            return self._command.execute(arguments, buffer)
+        self._check_cached_token()
+        found = [(one := buffer.collection(key)) is not None and one.kind == self.kind for key in blocked.keys]
+        if self.kind == _STREAM and self.call.writes and not all(found):
+            raise CommandError("UNBLOCKED the stream key no longer exists")
+        try:
+            return self._command.execute(blocked.arguments or arguments, buffer) if any(found) else blocked
+        except CommandError as error:
+            if str(error).startswith("NOGROUP"):
+                raise CommandError("NOGROUP the consumer group this client was blocked on no longer exists") from None
+            raise
+
+
+class BlockedClients:
+    """The waiters of one node."""
+
+    def __init__(self, node: UnrestrictedNode, transactions: TxnCoordinator) -> None:
+        self._node = node
+        self._transactions = transactions
+        self._waiters: dict[bytes, dict[Waiter, None]] = {}
+        """The waiters for each key, in their order of arrival."""
+        self._reader: asyncio.Task[None] | None = None
+
+    async def execute(self, node: Node, waiter: Waiter) -> Reply:
+        """Return the command's reply, once there is one. Raises Rejected or CommandError if nothing was done, or
+        Unknown.
+        """
+        node = charge(node, [waiter.call])
+        keys = set(waiter.call.keys)
+        for key in keys:
+            self._waiters.setdefault(key, {})[waiter] = None
+        try:
+            reply = await self._try(node, waiter)
+            if type(reply) is not Blocked:
+                return reply
+            self._remove(waiter, keys.difference(reply.keys))
+            keys, waiter.blocked = set(reply.keys), reply
+            return await self._wait(node, waiter, reply.timeout_ms)
+        finally:
+            self._remove(waiter, keys)
+
+    def close(self) -> None:
+        if self._reader is not None:
+            self._reader.cancel()
+
+    async def _try(self, node: Node, waiter: Waiter) -> Reply:
+        was_due, waiter.is_due, reply = waiter.is_due, False, None
+        try:
+            (reply,) = await self._transactions.execute(node, waiter.session, [waiter.call], {}) or ()
+            return reply
+        finally:
+            # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
+            if type(reply) is Blocked:
+                waiter.is_due |= was_due and waiter.final_reply is not None
+            elif type(reply) not in (list, bytes) or (waiter.blocked and len(waiter.blocked.keys) > 1):
+                waiter.is_due |= was_due
+
+    async def _wait(self, node: Node, waiter: Waiter, timeout_ms: int) -> Reply:
+        if self._reader is None:
+            self._reader = critical_task(self._follow_history())
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(timeout_ms / 1_000, waiter.end) if timeout_ms else None
+        try:
+            while waiter.final_reply is None:
+                await waiter.sleep()
+                await loop_slices.checkpoint(_JOB)
+                if waiter.final_reply is not None:
+                    break
+                try:
+                    await waiter.check_token()
+                    if waiter.is_due and type(reply := await self._try(node, waiter)) is not Blocked:
+                        return reply
+                except (Unavailable, Busy, CommandError) as error:
+                    if isinstance(error, CommandError) and not str(error).startswith(TRY_AGAIN):
+                        raise
+                    if waiter.is_due:
+                        loop.call_later(_RETRY_S, waiter.wake)
+            return waiter.final_reply
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _remove(self, waiter: Waiter, keys: set[bytes]) -> None:
+        """Remove a waiter from the queues of `keys`, and pass on a wake-up that it has not used."""
+        for key in keys:
+            del self._waiters[key][waiter]
+            if not self._waiters[key]:
+                del self._waiters[key]
+            elif waiter.is_due and waiter.kind != _STREAM:
+                self._wake(key, waiter.kind, 1)
+
+    def _wake(self, key: bytes, kind: str, count: int | None) -> None:
+        for waiter in islice((one for one in self._waiters[key] if one.kind == kind), count):
+            waiter.wake()
+
+    async def _follow_history(self) -> None:
+        position: int | None = None
+        while self._waiters:
+            if position is None:
+                position = await self._start_position()
+            elif (changes := await self._node.changes(position + 1)) is None:
+                await asyncio.sleep(_RETRY_S)
+            elif changes.oldest > position + 1:
+                position = None
+            elif changes.events:
+                position = changes.events[-1][EVENT_REVISION]
+                flat = [part for event in changes.events for part in event[EVENT_CHANGES]]
+                latest = dict(zip(flat[::2], flat[1::2], strict=True))
+                for key in self._waiters.keys() & latest.keys():
+                    self._on_change(key, latest[key])
+        self._reader = None
+
+    async def _start_position(self) -> int | None:
+        """Return the current revision, or None if it cannot be read now. Earlier changes are unknown, so all waiters
+        try again.
+        """
+        try:
+            revision = await self._node.revision()
+        except Rejected:
+            await asyncio.sleep(_RETRY_S)
+            return None
+        for waiters in self._waiters.values():
+            for waiter in waiters:
+                waiter.wake()
+        return revision
+
+    def _on_change(self, key: bytes, value: bytes | None) -> None:
+        """Wake one waiter for each element. Any change may concern all readers of a stream, even its deletion."""
+        self._wake(key, _STREAM, None)
+        if (summary := parse_summary(value)) is not None:
+            self._wake(key, summary.kind, summary.length)
