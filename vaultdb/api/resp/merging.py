@@ -27,7 +27,7 @@ def is_mergeable(command: RedisCommand) -> bool:
 async def take_mergeable(
     first: CommandCall, waiting: deque[RespRequest], session: RedisSession, count_max: int
 ) -> list[CommandCall]:
-    """Remove the requests that can share a transaction with `first` from the head of `waiting`, and return all calls."""
+    """Remove the leading requests of `waiting` that can share a transaction with `first`, and return all calls."""
     calls, keys, size_bytes = [first], set(first.keys), sum(map(len, first.request))
     while waiting and len(calls) < count_max:
         size_bytes += sum(map(len, waiting[0]))
