@@ -24,6 +24,7 @@ SOURCES = (
     "vaultdb/consensus/interfaces.py",  # protocols that tests implement with fakes
     "vaultdb/raft/protocol.py",
     "vaultdb/wire/ipc.py",  # mypyc cannot compile msgspec's Structs
+    "vaultdb/wire/history.py",
     "vaultdb/kv/commands.py",  # checks types that mypyc would assume: it would add True as 1
 )
 """The modules that are not compiled."""

@@ -44,8 +44,8 @@ from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.history.change_search import ChangeSearch
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.retention_worker import RetentionWorker
-from vaultdb.storage.history.search import HistoryQuery
 from vaultdb.wire import ipc
+from vaultdb.wire.ipc import HistoryQuery
 
 SECOND_MS = 1_000
 HOUR_MS = 3_600 * SECOND_MS
@@ -186,7 +186,7 @@ class SimulatedDays:
         engine = self._storage.engine
         first: int | None = 1
         while first is not None:
-            query = HistoryQuery(0, 0, 0, b"", 0, 0, ipc.CHANGE_LIST, b"", b"", first - 1, ipc.NOW, BATCH_SIZE)
+            query = HistoryQuery(0, 0, 0, 0, 0, ipc.CHANGE_LIST, b"", b"", first - 1, ipc.NOW, BATCH_SIZE)
             with contextlib.closing(engine.view_with_history()) as view:
                 search = ChangeSearch(engine, view, query, view.position.revision)
                 while not search.advance():

@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 
 import psutil
 import zmq
+from msgspec.structs import astuple
 
 from vaultdb import config, limits
 from vaultdb.kv import commands
@@ -36,7 +37,7 @@ from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.storage import process
 from vaultdb.supervisor.ownership import make_private_dir
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import pack
 from vaultdb.wire.sockets import bind_router, connect_dealer
 
 KEYS_PER_ENTRY = 100
@@ -108,12 +109,12 @@ def measure_space(storage: StorageUnderTest) -> None:
         while sum(times_ms) < 1_000 * _PASS_S:
             started = time.perf_counter()
             deadline_ns = time.monotonic_ns() + TIMEOUT_MS * 1_000_000
-            found = storage.ask(ipc.USAGE, [0, 0, deadline_ns, prefix, b"", b"/", False, 100], reads_ms)
+            found = storage.ask(ipc.Usage, [0, 0, deadline_ns, prefix, b"", b"/", False, 100], reads_ms)
             times_ms.append(1_000 * (time.perf_counter() - started))
         took = f"du: p50 {statistics.median(times_ms):.0f}, max {max(times_ms):.0f} ms"
         show(title, reads_ms, f"{took}; {found['keys']:,} keys ({found['accuracy']})")
     reads_ms, started = [], time.perf_counter()
-    while (state := storage.ask(ipc.COMPACT, [1, 0], reads_ms))["running"]:
+    while (state := storage.ask(ipc.Compact, [1, 0], reads_ms))["running"]:
         pass
     show("compact", reads_ms, f"{time.perf_counter() - started:.1f} s; {state['error'] or 'done'}")
 
@@ -214,12 +215,12 @@ class StorageUnderTest:
             if not more:
                 return
 
-    def ask(self, kind: int, fields: list[Any], reads_ms: list[float]) -> dict[str, Any]:
+    def ask(self, kind: type[ipc.Message], fields: list[Any], reads_ms: list[float]) -> dict[str, Any]:
         """Send the storage process a disk usage or compaction request of this `kind`, and return its answer. While
         waiting, read keys and append their latencies to `reads_ms`.
         """
         self._answer = None
-        self._api.send(pack([kind, 1, 0, *fields]))
+        self._api.send(ipc.encode(kind(*[1, 0, *fields])))
         self.read_while(lambda: self._answer is None, reads_ms)
         assert self._answer is not None
         return self._answer
@@ -230,13 +231,13 @@ class StorageUnderTest:
             time.sleep(_READ_PAUSE_MS / 1_000)
             key = b"key/%016d" % random.randrange(self._keys_count)
             started_ns = time.monotonic_ns()
-            self._api.send(pack([ipc.READ, 1, 0, 0, 0, started_ns + TIMEOUT_MS * 1_000_000, [key]]))
+            self._api.send(ipc.encode(ipc.Read(1, 0, 0, 0, started_ns + TIMEOUT_MS * 1_000_000, [key])))
             while True:
                 assert self._api.poll(TIMEOUT_MS), "no reply came"
-                kind, *_, last = unpack(self._api.recv())
-                if kind == ipc.VALUES:
+                reply = ipc.decode(self._api.recv())
+                if not isinstance(reply, ipc.Document):
                     break
-                self._answer = last
+                self._answer = reply.fields
             reads_ms.append((time.monotonic_ns() - started_ns) / 1e6)
 
     def close(self) -> None:
@@ -249,16 +250,14 @@ class StorageUnderTest:
         self._batch += 1
         deadline_ns = time.monotonic_ns() + TIMEOUT_MS * 1_000_000
         self._api.send(
-            pack(
-                [ipc.SCAN, 1, self._batch, 0, 0, deadline_ns, view, start, end, PAGE_KEYS, flags | ipc.KEEP, 0],
-            )
+            ipc.encode(ipc.Scan(1, self._batch, 0, 0, deadline_ns, view, start, end, PAGE_KEYS, flags | ipc.KEEP, 0))
         )
 
     def _page(self) -> list[Any]:
         assert self._api.poll(TIMEOUT_MS), "no page came"
         page: list[Any]
-        kind, _, batch, *page = unpack(self._api.recv())
-        assert (kind, batch) == (ipc.PAGE, self._batch)
+        _, batch, *page = astuple(ipc.decode(self._api.recv()))
+        assert batch == self._batch
         assert page[2] >= 0, "the view is gone"
         return page
 
@@ -266,7 +265,9 @@ class StorageUnderTest:
         pairs = [(b"key/%016d" % number, random.Random(number).randbytes(value_bytes)) for number in numbers]
         entry = pack([1, [[1, 1, 1, pack([[1, commands.put(pairs)]])]]])
         self._streamed += 1
-        self._consensus.send_multipart([ipc.STORAGE, pack([ipc.ENTRIES, self._subscriber, self._streamed, [entry]])])
+        self._consensus.send_multipart(
+            [ipc.STORAGE, ipc.encode(ipc.Entries(self._subscriber, self._streamed, [entry]))]
+        )
         while (self._streamed - self._applied) * len(entry) > limits.APPLY_WINDOW_BYTES:
             self._receive_report(TIMEOUT_MS)
         while self._consensus.poll(0):
@@ -274,10 +275,9 @@ class StorageUnderTest:
 
     def _receive_report(self, timeout_ms: int) -> None:
         assert self._consensus.poll(timeout_ms), "no report came"
-        kind, incarnation, applied, *_ = unpack(self._consensus.recv_multipart()[1])
-        if kind == ipc.SUBSCRIBE:
-            self._subscriber = incarnation
-        self._applied = applied
+        report = ipc.decode(self._consensus.recv_multipart()[1])
+        assert isinstance(report, ipc.Position)
+        self._subscriber, self._applied = report.instance_id, report.applied_index
 
     def _cpu_seconds(self) -> float:
         times = self._watched.cpu_times()

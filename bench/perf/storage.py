@@ -106,7 +106,7 @@ def measure_checkpoints(directory: Path, engine: Engine, flusher: Flusher, machi
     """Make checkpoints one after another while writes continue at full speed."""
     disk_space = DiskSpace(directory.parent, reserve_bytes=0)
     checkpoints = CheckpointMaker(directory, "bench", 0, engine, flusher, disk_space)
-    answers: list[list[object]] = []
+    answers: list[object] = []
     freezes_us = []
     started, number = time.perf_counter(), 0
     for checkpoint_number in range(CHECKPOINTS):
@@ -143,7 +143,7 @@ def in_groups(items: list[bytes], size: int) -> Iterator[list[bytes]]:
         yield items[start : start + size]
 
 
-def entry(requests: list[list[object]]) -> bytes:
+def entry(requests: list[object]) -> bytes:
     return pack([1, [[0, 1, 1, pack(requests)]]])
 
 
@@ -168,7 +168,7 @@ def idempotent_entries(
     """
     entries, next_number = [], 1
     for batch in in_groups(keys, per_command * commands_per_batch):
-        requests: list[list[object]] = []
+        requests: list[object] = []
         lowest = next_number
         for group in in_groups(batch, per_command):
             pairs = [(key, value) for key in group]

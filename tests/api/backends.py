@@ -118,62 +118,64 @@ class Backends:
     def make_checkpoint(self, directory: Path) -> Manifest:
         return write_checkpoint(directory, self.files, self.applied_index, self.revision)
 
-    def on_consensus_message(self, message: list[Any]) -> None:
-        kind, instance_id, batch, *fields = message
+    def on_consensus_message(self, message: ipc.Message) -> None:
+        kind = type(message)
         self.messages_received += 1
 
-        def reply(reply_kind: int, *values: Any) -> None:
-            self.send_from_consensus(pack((reply_kind, instance_id, batch, *values)))
+        def reply(reply_kind: type[ipc.Message], *values: Any) -> None:
+            self.send_from_consensus(ipc.encode(reply_kind(message.instance_id, message.batch, *values)))
 
-        if kind == ipc.STATUS:
+        if kind is ipc.Status:
             status = {"role": "leader", "term": 3, "leader": 0, "commit_index": self.applied_index, "peers": []}
-            reply(ipc.STATUS_REPLY, status | {"log_time_ms": self.clock_ms})
+            reply(ipc.Document, status | {"log_time_ms": self.clock_ms})
         elif (failure := self.failure) is not None:
             if isinstance(failure, Rejected):
-                reply(ipc.REJECTED, failure.code, str(failure), failure.retry_after_s)
-        elif kind == ipc.ADMIN:
-            _, operation, argument = fields
+                reply(ipc.Rejected, failure.code, str(failure), failure.retry_after_s)
+        elif kind is ipc.Admin:
+            operation, argument = message.operation, message.argument
             self.admin_requests.append((operation, argument))
             in_use = {"in_use": self.in_use._asdict()} if operation == admin.VERSIONS else {}
-            reply(ipc.ADMIN_DONE, {**self.admin_reply, "asked": operation, **in_use})
-        elif kind == ipc.PROPOSE and fields[1] and not self.queue_is_full:
+            reply(ipc.Document, {**self.admin_reply, "asked": operation, **in_use})
+        elif kind is ipc.Propose and message.queued and not self.queue_is_full:
             with self._lock:  # The results are not sent, because they could overtake QUEUED on the other socket.
-                self._open()[1].apply(self.clock_ms, [[_OTHER_NODE, instance_id, batch, fields[2]]])
-            reply(ipc.QUEUED, True)
+                self._open()[1].apply(
+                    self.clock_ms, [[_OTHER_NODE, message.instance_id, message.batch, message.payload]]
+                )
+            reply(ipc.Queued, True)
         else:
-            self.linearizable_reads += kind == ipc.READ_INDEX
-            if kind == ipc.PROPOSE and fields[1]:
-                reply(ipc.QUEUED, False)
-                message = [kind, instance_id, batch, fields[0], False, fields[2]]
+            self.linearizable_reads += kind is ipc.ReadIndex
+            if kind is ipc.Propose and message.queued:
+                reply(ipc.Queued, False)
+                message.queued = False
             with self._lock:
                 consensus, _ = self._open()
                 consensus.clock_ms = self.clock_ms
                 consensus._on_message(message)
 
-    def on_storage_message(self, message: list[Any]) -> None:
-        kind, instance_id, batch, *fields = message
+    def on_storage_message(self, message: ipc.Message) -> None:
+        kind = type(message)
         self.messages_received += 1
 
-        def reply(reply_kind: int, *values: Any) -> None:
-            self.send_from_storage(pack((reply_kind, instance_id, batch, *values)))
+        def reply(reply_kind: type[ipc.Message], *values: Any) -> None:
+            self.send_from_storage(ipc.encode(reply_kind(message.instance_id, message.batch, *values)))
 
-        if kind == ipc.STATUS:
+        if kind is ipc.Status:
             status = {"applied_index": self.applied_index, "flushed_index": 0, "revision": self.revision}
-            reply(ipc.STATUS_REPLY, status)
-        elif kind == ipc.CHECKPOINT and self.checkpoint_fault:
-            reply(ipc.CHECKPOINT_REPLY, False, self.checkpoint_fault, 0, 0)
-        elif kind == ipc.CHECKPOINT:
+            reply(ipc.Document, status)
+        elif kind is ipc.Checkpoint and self.checkpoint_fault:
+            reply(ipc.CheckpointReply, False, self.checkpoint_fault, 0, 0)
+        elif kind is ipc.Checkpoint:
             assert self.checkpoints_dir is not None
-            manifest = self.make_checkpoint(self.checkpoints_dir / fields[0])
-            reply(ipc.CHECKPOINT_REPLY, True, fields[0], manifest.index, manifest.revision)
+            manifest = self.make_checkpoint(self.checkpoints_dir / message.name)
+            reply(ipc.CheckpointReply, True, message.name, manifest.index, manifest.revision)
         else:
-            self.reads += len(fields[3]) if kind == ipc.READ else 0
+            self.reads += len(message.keys) if kind is ipc.Read else 0
             with self._lock:
                 _, storage = self._open()
                 waiting = storage._reads.reads_waiting
                 storage._on_message(message)
                 if storage._reads.reads_waiting > waiting:  # Nothing times out here, so it would wait forever.
-                    reply(ipc.REJECTED, Unavailable.code, "this node has not reached that revision", None)
+                    reply(ipc.Rejected, Unavailable.code, "this node has not reached that revision", None)
 
     def _open(self) -> tuple[InMemoryConsensus, _Storage]:
         """Open the database on first use, because that takes longer than most tests, and many never reach it."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 import pytest
+from msgspec.structs import astuple
 
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
@@ -16,7 +17,8 @@ from vaultdb.api.model.results import ReadResult, WriteResult
 from vaultdb.config import ApiSettings
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import unpack
 
 ME = 4711
 """The gateway's instance id."""
@@ -28,7 +30,7 @@ class ScriptedLink:
 
     def __init__(self) -> None:
         self.is_reachable = True
-        self.sent: list[list[Any]] = []
+        self.sent: list[ipc.Message] = []
         self.closed = False
 
     def start(
@@ -38,21 +40,21 @@ class ScriptedLink:
 
     def try_send(self, frame: bytes) -> bool:
         if self.is_reachable:
-            self.sent.append(unpack(frame))
+            self.sent.append(ipc.decode(frame))
         return self.is_reachable
 
     def close(self) -> None:
         self.closed = True
 
-    def take(self, kind: int) -> list[Any]:
+    def take(self, kind: type[ipc.Message]) -> list[Any]:
         """Return the fields after the instance id of the only message that was sent."""
-        assert [message[0] for message in self.sent] == [kind], self.sent
-        sent_kind, instance_id, *fields = self.sent.pop()
-        assert (sent_kind, instance_id) == (kind, ME)
+        assert [type(message) for message in self.sent] == [kind], self.sent
+        instance_id, *fields = astuple(self.sent.pop())
+        assert instance_id == ME
         return fields
 
-    def send(self, kind: int, *fields: Any, instance_id: int = ME) -> None:
-        self._on_message(pack((kind, instance_id, *fields)))
+    def send(self, kind: type[ipc.Message], *fields: Any, instance_id: int = ME) -> None:
+        self._on_message(ipc.encode(kind(instance_id, *fields)))
 
     def send_bytes(self, frame: bytes) -> None:
         self._on_message(frame)

@@ -15,6 +15,7 @@ from functools import cached_property
 from typing import Any, NamedTuple, TypeVar
 
 import pytest
+from msgspec.structs import replace
 
 from tests.api.conversation import MemoryConnection, SlowTransport, turns
 from tests.api.frontends import Reply, handler_of
@@ -44,7 +45,7 @@ class AnsweringLink(ScriptedLink):
             asyncio.get_running_loop().call_soon(self.answer, self.sent[-1])
         return self.is_reachable
 
-    def answer(self, message: list[Any]) -> None:
+    def answer(self, message: ipc.Message) -> None:
         raise NotImplementedError
 
 
@@ -95,10 +96,10 @@ class StorageLink(AnsweringLink):
         self.real._reads.answer_ready(0)
         return state.revision
 
-    def answer(self, message: list[Any]) -> None:
-        if message[0] == ipc.SCAN:
-            message = [*message[:9], min(message[9], PAGE_ROWS), *message[10:]]
-        if not self.closed and (not self.held or message[0] == ipc.RELEASE):
+    def answer(self, message: ipc.Message) -> None:
+        if type(message) is ipc.Scan:
+            message = replace(message, keys_max=min(message.keys_max, PAGE_ROWS))
+        if not self.closed and (not self.held or type(message) is ipc.Release):
             self.real._on_message(message)
 
     def restart(self, revision: int | None = None) -> None:
@@ -124,12 +125,12 @@ class ConsensusLink(AnsweringLink):
         self.refusal: tuple[str, str] | None = None
         self._storage = storage
 
-    def answer(self, message: list[Any]) -> None:
-        kind, _, number, *_ = message
-        if kind == ipc.READ_INDEX and self.refusal is not None:
-            self.send(ipc.REJECTED, number, *self.refusal, 1)
-        elif kind == ipc.READ_INDEX and not self.closed:
-            self.send(ipc.READ_STATE, number, self._storage.state.applied_index, self.age_ms)
+    def answer(self, message: ipc.Message) -> None:
+        kind, number = type(message), message.batch
+        if kind == ipc.ReadIndex and self.refusal is not None:
+            self.send(ipc.Rejected, number, *self.refusal, 1)
+        elif kind == ipc.ReadIndex and not self.closed:
+            self.send(ipc.ReadState, number, self._storage.state.applied_index, self.age_ms)
 
 
 class RangeNode:

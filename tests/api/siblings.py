@@ -12,7 +12,6 @@ import zmq
 from tests.api.backends import Backends
 from tests.processes import PATIENCE_S
 from vaultdb.wire import ipc, sockets
-from vaultdb.wire.codec import unpack
 
 
 class SiblingsThread:
@@ -59,7 +58,7 @@ class SiblingsThread:
                 self._unsent.popleft()
             for router, _ in poller.poll(100):
                 for _, frame in sockets.drain(router):
-                    self._handlers[router](unpack(frame))
+                    self._handlers[router](ipc.decode(frame))
         self._context.destroy(linger=0)
 
     def _send(self, router: zmq.Socket[bytes], frame: bytes) -> None:

@@ -132,12 +132,12 @@ async def ask(node: ScriptedNode, name: str = "backup-x", *, is_stale: bool = Fa
 
 async def confirm(node: ScriptedNode, index: int) -> None:
     """Complete the linearizable read that precedes the checkpoint."""
-    number, *_ = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.send(ipc.READ_STATE, number, index)
+    number, *_ = node.consensus.take(ipc.ReadIndex)
+    node.consensus.send(ipc.ReadState, number, index)
     await turn()
-    number, min_index, *_ = node.storage.take(ipc.READ)
+    number, min_index, *_ = node.storage.take(ipc.Read)
     assert min_index == index, "the read did not wait for the confirmed index"
-    node.storage.send(ipc.VALUES, number, index, 5, [None])
+    node.storage.send(ipc.Values, number, index, 5, [None])
     await turn()
 
 
@@ -150,9 +150,9 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Scripted
     task = await ask(node)
     assert node.storage.sent == []
     await confirm(node, 7)
-    number, name = node.storage.take(ipc.CHECKPOINT)
+    number, name = node.storage.take(ipc.Checkpoint)
     assert name.startswith("backup-x-")
-    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    node.storage.send(ipc.CheckpointReply, number, True, name, 8, 6)
     assert await task == CheckpointInfo(name, 8, 6)
 
 
@@ -161,8 +161,8 @@ async def test_a_stale_backup_contacts_only_storage(node: ScriptedNode) -> None:
     """Promise: a stale backup works without a quorum."""
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
-    number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    number, name = node.storage.take(ipc.Checkpoint)
+    node.storage.send(ipc.CheckpointReply, number, True, name, 8, 6)
     assert await task == CheckpointInfo(name, 8, 6)
 
 
@@ -174,8 +174,8 @@ async def test_an_older_state_than_was_confirmed_is_refused(node: ScriptedNode) 
     """
     task = await ask(node)
     await confirm(node, 7)
-    number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 6, 5)
+    number, name = node.storage.take(ipc.Checkpoint)
+    node.storage.send(ipc.CheckpointReply, number, True, name, 6, 5)
     assert isinstance(await failure_of(task), Unavailable)
 
 
@@ -183,8 +183,8 @@ async def test_an_older_state_than_was_confirmed_is_refused(node: ScriptedNode) 
 async def test_a_failed_checkpoint_says_why(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
-    number, _ = node.storage.take(ipc.CHECKPOINT)
-    node.storage.send(ipc.CHECKPOINT_REPLY, number, False, "the disk is full", 0, 0)
+    number, _ = node.storage.take(ipc.Checkpoint)
+    node.storage.send(ipc.CheckpointReply, number, False, "the disk is full", 0, 0)
     assert "the disk is full" in str(await failure_of(task))
 
 
@@ -192,13 +192,13 @@ async def test_a_failed_checkpoint_says_why(node: ScriptedNode) -> None:
 async def test_a_new_storage_process_gets_a_new_checkpoint_name(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
-    _, first = node.storage.take(ipc.CHECKPOINT)
+    _, first = node.storage.take(ipc.Checkpoint)
     node.storage.die()
     node.storage.come_back()
-    number, second = node.storage.take(ipc.CHECKPOINT)
+    number, second = node.storage.take(ipc.Checkpoint)
     assert second.startswith("backup-x-")
     assert second != first
-    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, second, 7, 5)
+    node.storage.send(ipc.CheckpointReply, number, True, second, 7, 5)
     assert (await task).name == second
 
 
@@ -206,14 +206,14 @@ async def test_a_new_storage_process_gets_a_new_checkpoint_name(node: ScriptedNo
 async def test_without_an_answer_of_storage_it_is_unavailable(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
-    node.storage.take(ipc.CHECKPOINT)
+    node.storage.take(ipc.Checkpoint)
     node.later(61_000)
     assert isinstance(await failure_of(task), Unavailable)
 
 
 @scripted
 async def test_a_stray_answer_is_counted(node: ScriptedNode) -> None:
-    node.storage.send(ipc.CHECKPOINT_REPLY, 99, True, "backup-y-99", 7, 5)
+    node.storage.send(ipc.CheckpointReply, 99, True, "backup-y-99", 7, 5)
     assert node.counters.stray == 1
 
 

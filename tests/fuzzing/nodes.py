@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 
+from msgspec.structs import astuple
+
 from bench.load import messages
 from tests.fuzzing.target import target
 from vaultdb.consensus.members.durable_positions import PositionTable
@@ -50,28 +52,30 @@ def peer_frame(frame: bytes) -> None:
 
 
 _OF_PROCESSES = (
-    [ipc.PROPOSE, 7, 1, 1 << 60, False, b"proposal"],
-    [ipc.READ_INDEX, 7, 1, 1 << 60, -1],
-    [ipc.APPLIED, 7, 5, 4, 1_790_000_000_000, 0],
-    [ipc.ENTRIES, 7, 6, [b"entry", b""]],
-    [ipc.READ, 7, 1, 0, 0, 1 << 60, [b"key"]],
+    ipc.Propose(7, 1, 1 << 60, False, b"proposal"),
+    ipc.ReadIndex(7, 1, 1 << 60, -1),
+    ipc.Applied(7, 5, 4, 1_790_000_000_000, 0),
+    ipc.Entries(7, 6, [b"entry", b""]),
+    ipc.Read(7, 1, 0, 0, 1 << 60, [b"key"]),
 )
 
 
-@target([*map(pack, _OF_PROCESSES)], _WORDS)
+@target([*map(ipc.encode, _OF_PROCESSES)], _WORDS)
 def process_frame(frame: bytes) -> None:
-    """wire/ipc.py and codec.py: a message between processes has the types of its kind, or is not well-formed."""
+    """wire/ipc.py and codec.py: a message between processes has the types of its kind, or is refused."""
+    with contextlib.suppress(BadRequest):
+        decoded = ipc.decode(frame)
+        for example in _OF_PROCESSES:
+            if type(decoded) is type(example):
+                fields = astuple(decoded)
+                assert [*map(type, fields)] == [*map(type, astuple(example))]
+                assert type(fields[-1]) is not list or set(map(type, fields[-1])) <= {bytes}
     try:
         message = unpack(frame)
     except BadRequest:
         return
     assert unpack(pack(message)) == message or message != message  # NaN
     assert array_length(frame) == (len(message) if type(message) is list else 0)
-    if type(message) is list and message and type(message[0]) is int:
-        for kind, *fields in _OF_PROCESSES:
-            if message[0] == kind and ipc.is_well_formed(message):
-                assert [*map(type, message[1:])] == [*map(type, fields)]
-                assert type(message[-1]) is not list or set(map(type, message[-1])) <= {bytes}
 
 
 _PIECE = snapshots.piece_header("1f-1", 0, 1 << 40, 7)

@@ -15,12 +15,12 @@ from typing import Any
 import psutil
 import pytest
 import zmq
+from msgspec.structs import astuple
 
 from vaultdb import config, limits
 from vaultdb.runtime import clock, failpoints
 from vaultdb.supervisor.ownership import make_private_dir
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.sockets import bind_router, connect_dealer, try_send
 
 PROJECT = Path(__file__).parents[2]
@@ -85,6 +85,11 @@ def receive(socket: zmq.Socket[bytes], what: str, handle: ProcessHandle) -> list
     return socket.recv_multipart()
 
 
+def _kind_and_fields(frame):
+    message = ipc.decode(frame)
+    return type(message), *astuple(message)
+
+
 class FakeConsensus:
     """A fake consensus process: the ROUTER socket to which storage subscribes."""
 
@@ -95,13 +100,13 @@ class FakeConsensus:
         """[clock_ms, next_due_ms] of the last report."""
         self._handle = handle
 
-    def expect(self, kind: int) -> list[int]:
+    def expect(self, kind: type[ipc.Message]) -> list[int]:
         """Receive the next message, which must be of this kind, and return its [applied_index, flushed_index]."""
         sender, payload = receive(self.socket, f"message {kind} to consensus", self._handle)
         assert sender == ipc.STORAGE
-        received, instance_id, *rest = unpack(payload)
+        received, instance_id, *rest = _kind_and_fields(payload)
         assert received == kind, f"message {received} came where {kind} was expected: {rest}"
-        if kind == ipc.SUBSCRIBE:
+        if kind == ipc.Subscribe:
             self.subscriber = instance_id
         assert instance_id == self.subscriber
         return self._position(rest)
@@ -115,13 +120,13 @@ class FakeConsensus:
     def expect_applied(self, index: int) -> int:
         """Receive APPLIED messages until one reports `index`, and return its flushed index."""
         while True:
-            applied, flushed = self.expect(ipc.APPLIED)
+            applied, flushed = self.expect(ipc.Applied)
             assert applied <= index
             if applied == index:
                 return flushed
 
-    def order(self, kind: int, *arguments: Any) -> None:
-        self.raw(pack([kind, *arguments]))
+    def order(self, kind: type[ipc.Message], *arguments: Any) -> None:
+        self.raw(ipc.encode(kind(*arguments)))
 
     def checkpoint_reply(self) -> list[Any]:
         """Return the fields after kind, instance_id and batch of the next CHECKPOINT_REPLY. Other messages are
@@ -129,8 +134,8 @@ class FakeConsensus:
         """
         while True:
             _, payload = receive(self.socket, "the answer to a checkpoint", self._handle)
-            kind, _, _, *rest = unpack(payload)
-            if kind == ipc.CHECKPOINT_REPLY:
+            kind, _, _, *rest = _kind_and_fields(payload)
+            if kind == ipc.CheckpointReply:
                 return list(rest)
 
     def expect_subscription(self) -> list[int]:
@@ -139,8 +144,8 @@ class FakeConsensus:
         """
         while True:
             _, payload = receive(self.socket, "a subscription", self._handle)
-            kind, instance_id, *rest = unpack(payload)
-            if kind == ipc.SUBSCRIBE:
+            kind, instance_id, *rest = _kind_and_fields(payload)
+            if kind == ipc.Subscribe:
                 self.subscriber = instance_id
                 return self._position(rest)
 
@@ -151,7 +156,7 @@ class FakeConsensus:
 
     def stream(self, first_index: int, payloads: list[bytes], instance_id: int | None = None) -> None:
         subscriber = self.subscriber if instance_id is None else instance_id
-        self.raw(pack([ipc.ENTRIES, subscriber, first_index, payloads]))
+        self.raw(ipc.encode(ipc.Entries(subscriber, first_index, payloads)))
 
     def raw(self, *frames: bytes) -> None:
         assert try_send(self.socket, ipc.STORAGE, *frames)
@@ -170,45 +175,45 @@ class FakeApi:
         assert self.socket.poll(PATIENCE_MS, zmq.POLLOUT), "storage does not answer its socket"
         assert try_send(self.socket, *frames)
 
-    def request(self, kind: int, *arguments: Any) -> int:
+    def request(self, kind: type[ipc.Message], *arguments: Any) -> int:
         self.batch += 1
-        self.raw(pack([kind, API_INSTANCE, self.batch, *arguments]))
+        self.raw(ipc.encode(kind(API_INSTANCE, self.batch, *arguments)))
         return self.batch
 
     def read(self, *keys: bytes, min_index: int = 0, min_revision: int = 0, deadline_ns: int | None = None) -> int:
-        return self.request(ipc.READ, min_index, min_revision, deadline_ns or in_ms(PATIENCE_MS), list(keys))
+        return self.request(ipc.Read, min_index, min_revision, deadline_ns or in_ms(PATIENCE_MS), list(keys))
 
-    def expect(self, kind: int) -> list[Any]:
+    def expect(self, kind: type[ipc.Message]) -> list[Any]:
         """Receive the next message, which must be of this kind, and return the fields after its kind and instance
         id.
         """
         (payload,) = receive(self.socket, f"message {kind} to the api", self._handle)
-        received, instance_id, *rest = unpack(payload)
+        received, instance_id, *rest = _kind_and_fields(payload)
         assert (received, instance_id) == (kind, API_INSTANCE), f"{kind} was expected: {received, instance_id, rest}"
         return list(rest)
 
     def results(self) -> list[Any]:
         """Return the results in the next RESULTS message."""
-        results, _ = self.expect(ipc.RESULTS)
+        results, _ = self.expect(ipc.Results)
         return list(results)
 
     def values(self, batch: int) -> list[Any]:
         """Return [applied_index, revision, values] from the reply to the read `batch`."""
-        answered, *rest = self.expect(ipc.VALUES)
+        answered, *rest = self.expect(ipc.Values)
         assert answered == batch
         return list(rest)
 
     def status(self) -> dict[str, Any]:
-        batch = self.request(ipc.STATUS)
-        answered, status = self.expect(ipc.STATUS_REPLY)
+        batch = self.request(ipc.Status)
+        answered, status = self.expect(ipc.Document)
         assert answered == batch
         assert isinstance(status, dict)
         return status
 
     def digest(self) -> list[Any]:
         """Request a digest, and return [applied_index, revision, keys, hexdigest]."""
-        batch = self.request(ipc.DIGEST)
-        answered, *rest = self.expect(ipc.DIGEST_REPLY)
+        batch = self.request(ipc.Digest)
+        answered, *rest = self.expect(ipc.DigestReply)
         assert answered == batch
         return rest
 

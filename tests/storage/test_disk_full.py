@@ -145,11 +145,11 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
 
     try:
         turn_until(lambda: node.consensus.socket.poll(0), "a subscription")
-        node.consensus.expect(ipc.SUBSCRIBE)
+        node.consensus.expect(ipc.Subscribe)
         engine.holds_back = True
         for index in (1, 2, 3):
             node.consensus.stream(index, entries(index, 1))
-        node.consensus.order(ipc.CHECKPOINT, 7, 1, "a.b")  # The name is invalid, so the reply needs no checkpoint.
+        node.consensus.order(ipc.Checkpoint, 7, 1, "a.b")  # The name is invalid, so the reply needs no checkpoint.
         turn_until(lambda: node.consensus.socket.poll(0), "an answer")
         assert node.consensus.checkpoint_reply()[0] is False
         assert engine.position().applied_index == 0
@@ -265,7 +265,7 @@ def test_a_write_that_hits_the_failed_flush_first_is_rolled_back(node: StorageNo
 
     try:
         turn_until(lambda: node.consensus.socket.poll(0), "a subscription")
-        node.consensus.expect(ipc.SUBSCRIBE)
+        node.consensus.expect(ipc.Subscribe)
         fill(disk, leave_bytes=0)
         last = 0
         while not engine.refused:
@@ -301,8 +301,8 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_continue(node: StorageNo
     fill(disk, leave_bytes=RESERVE_BYTES - limits.MIB)
     node.consensus.stream(6, entries(6, 5))
     wait_until(lambda: node.api.status()["applied_index"] == 10, "entries are applied, as long as they come")
-    batch = node.api.request(ipc.CHECKPOINT, "backup-1")
-    assert node.api.expect(ipc.CHECKPOINT_REPLY) == [
+    batch = node.api.request(ipc.Checkpoint, "backup-1")
+    assert node.api.expect(ipc.CheckpointReply) == [
         batch, False, "free disk space is below disk.reserve_bytes; free some space", 0, 0
     ]  # fmt: skip
     status = node.api.status()

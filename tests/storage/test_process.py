@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import ANY
 
 import psutil
 import pytest
@@ -17,7 +18,7 @@ from vaultdb import limits
 from vaultdb.errors import ExitCode
 from vaultdb.kv import commands
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import pack
 from vaultdb.wire.sockets import connect_dealer
 
 pytestmark = pytest.mark.system
@@ -57,7 +58,7 @@ def test_a_write_is_applied_answered_reported_and_readable(node: StorageNode) ->
     greet(node.api)
     node.consensus.stream(1, [b"", own(put(b"a", b"1"), commands.delete([b"x"]), request=7), own(put(b"b", b"2"))])
     assert node.api.results() == [[7, ipc.DONE, 1, 1], [8, ipc.DONE, 1, 0], [1, ipc.DONE, 2, 1]]
-    assert node.consensus.expect(ipc.APPLIED) == [3, 0]
+    assert node.consensus.expect(ipc.Applied) == [3, 0]
     assert node.api.values(node.api.read(b"b", b"x", b"a")) == [3, 2, [[b"2", 2], None, [b"1", 1]]]
 
 
@@ -70,7 +71,7 @@ def test_only_this_nodes_commands_are_answered_and_each_instance_apart(node: Sto
     predecessors = entry(put(b"c", b"3"), origin=0, instance_id=41, request=5)
     node.consensus.stream(1, [of_another_node(put(b"a", b"1")), own(put(b"b", b"2"), request=9), predecessors])
     assert node.api.results() == [[9, ipc.DONE, 2, 1]]
-    assert unpack(node.api.socket.recv())[:3] == [ipc.RESULTS, 41, [[5, ipc.DONE, 3, 1]]]
+    assert ipc.decode(node.api.socket.recv()) == ipc.Results(41, [[5, ipc.DONE, 3, 1]], ANY)
 
 
 def test_refused_commands_are_answered_and_the_process_lives(node: StorageNode) -> None:
@@ -107,7 +108,7 @@ def test_reads_past_their_deadline_are_not_answered(node: StorageNode) -> None:
 
 def test_too_many_waiting_reads_are_dropped_and_counted(node: StorageNode) -> None:
     node.start()
-    frame = pack([ipc.READ, API_INSTANCE, 1, 1, 0, in_ms(NEVER_MS), [b"a"]])
+    frame = ipc.encode(ipc.Read(API_INSTANCE, 1, 1, 0, in_ms(NEVER_MS), [b"a"]))
     for _ in range(limits.READS_WAITING_MAX + 1):
         node.api.raw(frame)
     counters = node.api.status()["counters"]
@@ -133,7 +134,7 @@ def test_a_gap_leads_to_one_new_subscription_and_nothing_is_applied_out_of_order
     with node.paused():
         for first_index in (3, 4, 5):
             node.consensus.stream(first_index, [of_another_node(put(b"a", b"early"))])
-    assert node.consensus.expect(ipc.SUBSCRIBE) == [1, 0]
+    assert node.consensus.expect(ipc.Subscribe) == [1, 0]
     node.consensus.stream(2, [of_another_node(put(b"a", b"in turn"))])
     assert node.consensus.expect_applied(2) == 0
     assert node.api.values(node.api.read(b"a")) == [2, 1, [[b"in turn", 1]]]
@@ -156,7 +157,7 @@ def test_every_new_connection_is_subscribed_on(node: StorageNode) -> None:
         node.consensus.stream(index, [b""])
         node.consensus.expect_applied(index)
         node.replace_consensus()
-        assert node.consensus.expect(ipc.SUBSCRIBE) == [index, 0]
+        assert node.consensus.expect(ipc.Subscribe) == [index, 0]
 
 
 def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None:
@@ -213,8 +214,8 @@ def test_a_flush_is_reported_without_further_traffic(node: StorageNode) -> None:
     """The report lets consensus truncate the log and free its flow-control window, even if nothing more is written."""
     node.start()
     node.consensus.stream(1, [of_another_node(put(b"a", b"1"))])
-    assert node.consensus.expect(ipc.APPLIED) == [1, 0]
-    assert node.consensus.expect(ipc.APPLIED) == [1, 1]
+    assert node.consensus.expect(ipc.Applied) == [1, 0]
+    assert node.consensus.expect(ipc.Applied) == [1, 1]
     node.kill()
     assert node.start() == [1, 1], "what was called flushed survives kill -9"
 
@@ -228,11 +229,11 @@ def test_requests_are_served_while_a_digest_is_computed(node: StorageNode) -> No
     node.consensus.expect_applied(6)
     greet(node.api)
     with node.paused():
-        digest = node.api.request(ipc.DIGEST)
+        digest = node.api.request(ipc.Digest)
         read = node.api.read(b"00000000")
     assert node.api.values(read) == [6, 6, [[b"v", 1]]], "the answer to the read does not wait for the scan"
     node.consensus.stream(7, [of_another_node(put(b"00000000", b"w"))])
-    answered, applied, revision, keys, _ = node.api.expect(ipc.DIGEST_REPLY)
+    answered, applied, revision, keys, _ = node.api.expect(ipc.DigestReply)
     assert (answered, applied, revision, keys) == (digest, 6, 6, 60_000)
 
 
@@ -244,23 +245,23 @@ def test_garbage_is_counted_and_dropped(node: StorageNode) -> None:
         [pack(None)],
         [pack(7)],
         [pack([])],
-        [pack([ipc.READ])],
-        [pack([ipc.READ, API_INSTANCE, 1, 0, 0, in_ms(PATIENCE_MS), ["text"]])],
-        [pack([ipc.READ, API_INSTANCE, 1, 0, 0, in_ms(PATIENCE_MS), [None]])],
-        [pack([ipc.READ, API_INSTANCE, 1, "now", 0, in_ms(PATIENCE_MS), [b"a"]])],
-        [pack([ipc.STATUS, [[[]]], 1])],
-        [pack([ipc.ENTRIES, 1, 1, []])],
+        [pack([11])],
+        [ipc.encode(ipc.Read(API_INSTANCE, 1, 0, 0, in_ms(PATIENCE_MS), ["text"]))],
+        [ipc.encode(ipc.Read(API_INSTANCE, 1, 0, 0, in_ms(PATIENCE_MS), [None]))],
+        [ipc.encode(ipc.Read(API_INSTANCE, 1, "now", 0, in_ms(PATIENCE_MS), [b"a"]))],
+        [ipc.encode(ipc.Status([[[]]], 1))],
+        [ipc.encode(ipc.Entries(1, 1, []))],
         [pack([999, API_INSTANCE, 1])],
-        [pack([ipc.STATUS, API_INSTANCE, 1]), b"one frame too many"],
+        [ipc.encode(ipc.Status(API_INSTANCE, 1)), b"one frame too many"],
     ]
     for frames in requests:
         node.api.raw(*frames)
     streams: list[list[bytes]] = [
         [b"\xc1"],
-        [pack([ipc.ENTRIES, node.consensus.subscriber, 1, ["text"]])],
-        [pack([ipc.ENTRIES, node.consensus.subscriber, "first", []])],
-        [pack([ipc.STATUS_REPLY, 1, 1, {}])],
-        [pack([ipc.ENTRIES, node.consensus.subscriber, 1, [b""]]), b""],
+        [ipc.encode(ipc.Entries(node.consensus.subscriber, 1, ["text"]))],
+        [ipc.encode(ipc.Entries(node.consensus.subscriber, "first", []))],
+        [ipc.encode(ipc.Document(1, 1, {}))],
+        [ipc.encode(ipc.Entries(node.consensus.subscriber, 1, [b""])), b""],
     ]
     for frames in streams:
         node.consensus.raw(*frames)

@@ -27,7 +27,7 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import retained_range, retained_revision
 from vaultdb.storage.process import StorageProcess
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack
+from vaultdb.wire.history import SearchResult
 
 NEVER_MS = 3_600_000
 SOON_MS = 100
@@ -55,23 +55,23 @@ def apply(node: StorageNode, first: int, *payloads: bytes) -> None:
 
 
 def scan(node: StorageNode, start: bytes, end: bytes, *, view: int = 0, flags: int = 0, keys_max: int = 10) -> int:
-    return node.api.request(ipc.SCAN, 0, 0, in_ms(PATIENCE_MS), view, start, end, keys_max, flags, 0)
+    return node.api.request(ipc.Scan, 0, 0, in_ms(PATIENCE_MS), view, start, end, keys_max, flags, 0)
 
 
 def page(node: StorageNode, batch: int) -> list[Any]:
     """Return the reply to a scan: [applied_index, revision, view, rows, more, count, next]."""
-    answered, *rest = node.api.expect(ipc.PAGE)
+    answered, *rest = node.api.expect(ipc.Page)
     assert answered == batch
     return rest
 
 
 def history(node: StorageNode, first: int, deadline_ns: int | None = None, bytes_max: int = 1 << 20) -> int:
-    return node.api.request(ipc.POLL_CHANGES, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
+    return node.api.request(ipc.PollChanges, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
 
 
 def changes(node: StorageNode, batch: int) -> list[Any]:
     """Return the reply to a poll: [revision, oldest, events]."""
-    answered, *rest = node.api.expect(ipc.CHANGES)
+    answered, *rest = node.api.expect(ipc.Changes)
     assert answered == batch
     return rest
 
@@ -82,7 +82,7 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
     node.start()
     later = node.api.read(b"a", min_revision=2)
     sooner = node.api.read(b"a", min_revision=1)
-    waiting_scan = node.api.request(ipc.SCAN, 0, 2, in_ms(PATIENCE_MS), 0, b"", b"", 10, 0, 0)
+    waiting_scan = node.api.request(ipc.Scan, 0, 2, in_ms(PATIENCE_MS), 0, b"", b"", 10, 0, 0)
     apply(node, 1, others(put(b"a", b"1")))
     assert node.api.values(sooner) == [1, 1, [[b"1", 1]]]
     apply(node, 2, others())
@@ -95,10 +95,18 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
 @pytest.mark.system
 def test_a_history_query_waits_for_its_index(node: StorageNode) -> None:
     node.start()
-    waiting = node.api.request(ipc.HISTORY_QUERY, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
+    waiting = node.api.request(ipc.HistoryQuery, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
     apply(node, 1, others(put(b"a", b"1")))
     apply(node, 2, others(put(b"a", b"2")))
-    assert node.api.expect(ipc.HISTORY_REPLY) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None, []]
+    assert node.api.expect(ipc.HistoryReply) == [
+        waiting,
+        2,
+        2,
+        1,
+        SearchResult([[b"a", [b"1", 1], [b"2", 2]]]),
+        [],
+        False,
+    ]
 
 
 @pytest.mark.system
@@ -126,7 +134,7 @@ def test_pages_come_from_one_view_despite_concurrent_writes(node: StorageNode) -
     assert page(node, scan(node, b"key", b"kez", flags=ipc.COUNT_ONLY))[5] == 24
     view = page(node, scan(node, b"", b"", flags=ipc.KEEP | ipc.REVERSE))[2]
     assert node.api.status()["scans"]["views"] == 1
-    node.api.raw(pack([ipc.RELEASE, API_INSTANCE, view]))
+    node.api.raw(ipc.encode(ipc.Release(view)))
     assert page(node, scan(node, b"", b"", view=view))[2] == ipc.NO_VIEW
     assert node.api.status()["scans"]["views"] == 0
 
@@ -203,7 +211,7 @@ def test_an_installed_state_brings_its_history(node: StorageNode) -> None:
     view = page(node, scan(node, b"", b"", flags=ipc.KEEP, keys_max=1))[2]
     assert view == 0
     received_state(node.node.received_dir / "s1", entries[:6], scratch=node.directory / "scratch")
-    node.consensus.order(ipc.INSTALL, "s1", 6)
+    node.consensus.order(ipc.Install, "s1", 6)
     node.consensus.expect_subscription()
     apply(node, 7, *entries[6:])
     revision, oldest, events = changes(node, history(node, 3))
@@ -254,7 +262,7 @@ def test_consensus_is_notified_immediately_of_an_earlier_deadline(
 
         wait_until(poll, what)
 
-    def reported_times(kind: int) -> list[int]:
+    def reported_times(kind: type[ipc.Message]) -> list[int]:
         turn_until(lambda: node.consensus.socket.poll(0), "a report")
         node.consensus.expect(kind)
         return node.consensus.times
@@ -265,16 +273,16 @@ def test_consensus_is_notified_immediately_of_an_earlier_deadline(
         storage.run_once()
 
     try:
-        assert reported_times(ipc.SUBSCRIBE) == [0, 0]
+        assert reported_times(ipc.Subscribe) == [0, 0]
         applied(1, put(b"plain", b"1"), stamp_ms=1_000)
         applied(2, put(b"plain", b"2"), stamp_ms=1_000)
         assert not node.consensus.socket.poll(0)
         applied(3, put(b"a", b"1", ttl_ms=500), stamp_ms=1_000)
-        assert reported_times(ipc.APPLIED) == [1_000, 1_500]
+        assert reported_times(ipc.Applied) == [1_000, 1_500]
         applied(4, put(b"b", b"1", ttl_ms=900), stamp_ms=1_000)
         assert not node.consensus.socket.poll(0), "that is later, and can wait"
         applied(5, put(b"c", b"1", ttl_ms=200), stamp_ms=1_000)
-        assert reported_times(ipc.APPLIED) == [1_000, 1_200]
+        assert reported_times(ipc.Applied) == [1_000, 1_200]
         applied(6, stamp_ms=1_199)
         assert len(engine.keys_in(b"", b"", 9)) == 4
         applied(7, stamp_ms=1_200)
@@ -379,7 +387,7 @@ def test_a_new_rule_retains_the_writes_that_directly_follow_it(node: StorageNode
 
     try:
         run_until(lambda: node.consensus.socket.poll(0), "a subscription")
-        node.consensus.expect(ipc.SUBSCRIBE)
+        node.consensus.expect(ipc.Subscribe)
         run_until(lambda: not storage._scheduler.busy, "the jobs that were due at startup end")
         rule = entry((commands.PUT, [limits.RETENTION_KEY, encode_rules([PrefixRule(b"a")])]), origin=1)
         node.consensus.stream(1, [others(put(b"a", b"1")), rule, others(put(b"a", b"2"), put(b"a", b"3"))])

@@ -23,8 +23,8 @@ import gc
 import mmap
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass
+from collections.abc import Callable
+from dataclasses import asdict
 from functools import partial
 from typing import Any
 
@@ -60,7 +60,6 @@ from vaultdb.storage.snapshots import installation
 from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointRequest, remove_unfinished
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
-from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, has_message
 
 _IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
@@ -96,14 +95,6 @@ _LINGER_MS = 250
 Socket = zmq.Socket[bytes]
 
 
-@dataclass(frozen=True)
-class InstallRequest:
-    """A request to replace the database with received/`name`, which holds the state at `index`."""
-
-    name: str
-    index: int
-
-
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve until the supervisor asks to stop. Raise Fatal if the disk, the data or the socket path is unusable."""
     installation.recover(node, supervision.heartbeat)
@@ -115,7 +106,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     return ExitCode.CLEAN
 
 
-def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallRequest | None:
+def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> ipc.Install | None:
     """Open the database, serve, and close it. Return the snapshot to install next, or None to stop."""
     remove_unfinished(node.checkpoints_dir)
     engine = Engine(node.database_dir, node.config.storage, auto_compaction=False)
@@ -206,7 +197,7 @@ class StorageProcess:
         """
         self._log = logger("storage")
         self._next_warning_ns = 0
-        self.pending_install: InstallRequest | None = None
+        self.pending_install: ipc.Install | None = None
         """A received snapshot that is ready to be installed, or None. Setting it ends the main loop."""
 
         self._reads = ReadDispatcher(
@@ -227,8 +218,8 @@ class StorageProcess:
         self._connections: Socket = self._consensus.get_monitor_socket()
         self._waiter = SocketPoller(receiving=[self._router, self._consensus, self._connections])
         self._results = ResultSender(partial(self._waiter.send, self._router, ipc.API), self._counters)
-        self._deferred: deque[list[bytes]] = deque()
-        """The ENTRIES messages that arrived while writes were paused. Consensus sends at most APPLY_WINDOW_BYTES of
+        self._received: deque[tuple[ipc.Entries, int]] = deque()
+        """The messages that wait to be applied, with their sizes. Consensus sends at most APPLY_WINDOW_BYTES of
         unapplied entries after each SUBSCRIBE, which bounds this queue.
         """
         self._subscribe_due = False
@@ -257,12 +248,9 @@ class StorageProcess:
         self._iteration_ns = now_ns
         self._throttle.update(now_ns)
         if self._consensus in ready:
-            self._deferred += self._waiter.drain(self._consensus)
+            self._receive_from_consensus()
         if self._throttle.accepts_writes:
-            self._apply_entries(iter(()))
-        elif self._consensus in ready:
-            messages, self._deferred = self._deferred, deque()
-            self._defer_entries(iter(messages))
+            self._apply_entries()
         if self._results.is_waiting:
             self._results.advance(now_ns)
         if self._connections in ready:
@@ -289,7 +277,7 @@ class StorageProcess:
         if (reads_ns := self._reads.next_ns) is not None:
             next_ns = min(next_ns, reads_ns)
         timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - now_ns) / NS_PER_MS))
-        if self._scheduler.busy or ((self._applier.has_backlog or self._deferred) and self._throttle.accepts_writes):
+        if self._scheduler.busy or ((self._applier.has_backlog or self._received) and self._throttle.accepts_writes):
             timeout_ms = 0.0
         elif self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
             timeout_ms = min(_POLL_MS, timeout_ms)
@@ -312,17 +300,34 @@ class StorageProcess:
 
     # Messages from consensus.
 
-    def _apply_entries(self, messages: Iterator[list[bytes]]) -> None:
+    def _receive_from_consensus(self) -> None:
+        """Queue entries. Other messages are handled even while writes are paused, since a snapshot may end that."""
+        for frames in self._waiter.drain(self._consensus):
+            match message := _decode_message(frames, frames_expected=1):
+                case ipc.Entries() if message.instance_id == self._instance_id:
+                    self._received.append((message, len(frames[0])))
+                case ipc.Entries():
+                    self._counters.entries_foreign_total += len(message.payloads)
+                case ipc.Checkpoint(instance_id, batch, name):
+                    self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply_to_consensus))
+                case ipc.Install():
+                    self._on_install(message)
+                case _:
+                    self._warn_unreadable("consensus")
+
+    def _apply_entries(self) -> None:
         """Apply the pending entries, write them in one batch, and then answer the requests that waited for them."""
         self._applier.time_slice = Slice(max(_BATCH_NS, self._serving_ns))
         taken_bytes = self._applier.apply_backlog()
-        while taken_bytes < self._throttle.iteration_bytes_max and not (
-            self._applier.is_full or self._applier.has_backlog
+        while (
+            self._received
+            and taken_bytes < self._throttle.iteration_bytes_max
+            and not (self._applier.is_full or self._applier.has_backlog)
         ):
-            frames = self._deferred.popleft() if self._deferred else next(messages, None)
-            if frames is None:
-                break
-            taken_bytes += self._on_consensus_message(frames)
+            entries, size_bytes = self._received.popleft()
+            taken_bytes += size_bytes
+            if not self._applier.apply(entries.first_index, entries.payloads):
+                self._resubscribe_after_gap(entries.first_index, self._machine.applied_index + 1)
         is_at_hash_point = self._applier.is_at_hash_point
         results = self._write_applied()
         if results is None:
@@ -333,17 +338,6 @@ class StorageProcess:
         for instance_id, answers in results.items():
             self._results.send(instance_id, answers, monotonic_ns(), self._arrived_ns)
         self._reads.answer_ready(monotonic_ns())
-
-    def _defer_entries(self, messages: Iterator[list[bytes]]) -> None:
-        """Queue entries while writes are paused. Other messages are still handled, since a snapshot may end the
-        pause.
-        """
-        for frames in messages:
-            match _decode_message(frames, frames_expected=1):
-                case [ipc.ENTRIES, *_]:
-                    self._deferred.append(frames)
-                case _:
-                    self._on_consensus_message(frames)
 
     def _write_applied(self) -> dict[int, list[Result]] | None:
         """Write the batch, and return the results that may be sent, or None if nothing was written.
@@ -360,25 +354,7 @@ class StorageProcess:
         self._publish_command_version(self._machine.in_use.commands)
         return results
 
-    def _on_consensus_message(self, frames: list[bytes]) -> int:
-        """Handle one message without writing to RocksDB, and return its size in bytes."""
-        message = _decode_message(frames, frames_expected=1)
-        match message:
-            case [ipc.ENTRIES, instance_id, first_index, payloads] if ipc.is_well_formed(message):
-                if instance_id != self._instance_id:
-                    self._counters.entries_foreign_total += len(payloads)
-                elif not self._applier.apply(first_index, payloads):
-                    self._resubscribe_after_gap(first_index, self._machine.applied_index + 1)
-            case [ipc.CHECKPOINT, int(instance_id), int(batch), str(name)]:
-                self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply_to_consensus))
-            case [ipc.INSTALL, str(name), int(index)]:
-                self._on_install(InstallRequest(name, index))
-            case _:
-                self._warn_unreadable("consensus")
-                return 0
-        return len(frames[0])
-
-    def _on_install(self, install: InstallRequest) -> None:
+    def _on_install(self, install: ipc.Install) -> None:
         """Handle an INSTALL message. Raise CorruptData if the snapshot is needed but unusable.
 
         A missing snapshot may have been replaced by a newer one, so the process subscribes again after a pause, and
@@ -413,30 +389,28 @@ class StorageProcess:
         now_ns = monotonic_ns()
         for frames in self._waiter.drain(self._router):
             message = _decode_message(frames, frames_expected=2)
-            if self._reads.handle(frames[0], message, now_ns):
+            if self._reads.handle(message, now_ns):
                 continue
             match message:
-                case [ipc.STATUS, int(instance_id), int(batch)]:
-                    self._reply(frames[0], [ipc.STATUS_REPLY, instance_id, batch, self.status()])
-                case [ipc.DISK, int(instance_id), int(batch)]:
+                case ipc.Status(instance_id, batch):
+                    self._reply(ipc.Document(instance_id, batch, self.status()))
+                case ipc.Disk(instance_id, batch):
                     usage = disk_usage(self._node, self._engine, self._disk_space)
-                    self._reply(frames[0], [ipc.SPACE_REPLY, instance_id, batch, usage])
-                case [ipc.COMPACT, int(instance_id), int(batch), int(job), int(min_index)]:
-                    self._reply(frames[0], [ipc.SPACE_REPLY, instance_id, batch, self._compaction.poll(job, min_index)])
-                case [ipc.CHECKPOINT, int(instance_id), int(batch), str(name)]:
-                    self._checkpoints.submit(
-                        CheckpointRequest(instance_id, batch, name, partial(self._reply, frames[0]))
-                    )
+                    self._reply(ipc.Document(instance_id, batch, usage))
+                case ipc.Compact(instance_id, batch, job, min_index):
+                    self._reply(ipc.Document(instance_id, batch, self._compaction.poll(job, min_index)))
+                case ipc.Checkpoint(instance_id, batch, name):
+                    self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply))
                 case _:
                     self._warn_unreadable("requests")
         self._serving_ns = monotonic_ns() - now_ns
 
-    def _reply(self, sender: bytes, message: list[Any]) -> None:
-        if not self._waiter.send(self._router, sender, pack(message)):
+    def _reply(self, message: ipc.Message) -> None:
+        if not self._waiter.send(self._router, ipc.API, ipc.encode(message)):
             self._counters.replies_dropped_total += 1
 
-    def _reply_to_consensus(self, message: list[Any]) -> None:
-        if not self._waiter.send(self._consensus, pack(message)):
+    def _reply_to_consensus(self, message: ipc.Message) -> None:
+        if not self._waiter.send(self._consensus, ipc.encode(message)):
             self._counters.replies_dropped_total += 1
 
     # Reports to consensus.
@@ -476,15 +450,15 @@ class StorageProcess:
             self._subscribe_at_ns = None
             self._subscribe_due = True
         if self._subscribe_due:
-            self._subscribe_due = not self._send_position(ipc.SUBSCRIBE)
-            self._deferred.clear()  # these entries will be streamed again
+            self._subscribe_due = not self._send_position(ipc.Subscribe)
+            self._received.clear()  # these entries will be streamed again
         elif self._report_due:
-            self._report_due = not self._send_position(ipc.APPLIED)
+            self._report_due = not self._send_position(ipc.Applied)
 
-    def _send_position(self, kind: int) -> bool:
-        position = [self._machine.applied_index, self._flusher.flushed_index]
-        due = [self._machine.clock_ms, self._machine.next_due_ms]
-        if not self._waiter.send(self._consensus, pack([kind, self._instance_id, *position, *due])):
+    def _send_position(self, kind: type[ipc.Position]) -> bool:
+        machine, flushed_index = self._machine, self._flusher.flushed_index
+        position = kind(self._instance_id, machine.applied_index, flushed_index, machine.clock_ms, machine.next_due_ms)
+        if not self._waiter.send(self._consensus, ipc.encode(position)):
             return False
         self._reported_index, self._reported_due_ms = self._machine.applied_index, self._machine.next_due_ms
         self._unreported_bytes = 0
@@ -492,7 +466,7 @@ class StorageProcess:
         return True
 
     def status(self) -> dict[str, Any]:
-        """Return the fields of STATUS_REPLY."""
+        """Return the fields of the reply to `ipc.Status`."""
         return {
             "incarnation": self._instance_id,
             "applied_index": self._machine.applied_index,
@@ -534,11 +508,11 @@ class StorageProcess:
             )
 
 
-def _decode_message(frames: list[bytes], frames_expected: int) -> Any:
+def _decode_message(frames: list[bytes], frames_expected: int) -> ipc.Message | None:
     """Return the message in the last frame, or None if it is malformed."""
     if len(frames) != frames_expected:
         return None
     try:
-        return unpack(frames[-1])
+        return ipc.decode(frames[-1])
     except BadRequest:
         return None

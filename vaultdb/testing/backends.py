@@ -29,7 +29,7 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.history.retention_worker import RetentionWorker
 from vaultdb.storage.reads.dispatcher import ReadDispatcher
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import pack
 
 _NODE_ID = 0
 """The id of the only member."""
@@ -41,7 +41,7 @@ class InMemoryLink:
     in the next iteration of the event loop.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, handler: Callable[[Any], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, handler: ipc.Send) -> None:
         self._loop = loop
         self._on_message = handler
         self.deliver: Callable[[bytes], None]
@@ -52,8 +52,11 @@ class InMemoryLink:
         self.deliver = on_message
 
     def try_send(self, frame: bytes) -> bool:
-        self._loop.call_soon(self._on_message, unpack(frame))
+        self._loop.call_soon(self._on_message, ipc.decode(frame))
         return True
+
+    def reply(self, message: ipc.Message) -> None:
+        self.deliver(ipc.encode(message))
 
     def close(self) -> None:
         """Do nothing: the link holds no resources."""
@@ -88,7 +91,7 @@ class InMemoryStorage:
             store=store,
             engine=engine,
             counters=counters,
-            reply=lambda _, message: self.link.deliver(pack(message)),
+            reply=self.link.reply,
             scheduler=self._scheduler,
             first_view=1,
             pinned_bytes_max=_NO_LIMIT,
@@ -105,7 +108,7 @@ class InMemoryStorage:
         self._applier.apply(self.machine.applied_index + 1, [pack([stamp_ms, proposals, 0])])
         for instance_id, results in (self._applier.write() or {}).items():
             for part in split_into_messages(results):
-                self.link.deliver(pack([ipc.RESULTS, instance_id, part]))
+                self.link.reply(ipc.Results(instance_id, part))
         self._reads.advance(self._clock())
         self._finish_retention_work(stamp_ms * NS_PER_MS)
         self._reads.answer_ready(self._clock())
@@ -137,11 +140,13 @@ class InMemoryStorage:
         with contextlib.suppress(BrokenInvariant):  # rocksdict closes, then reports that it cannot sync files in memory
             self._engine.close()
 
-    def _on_message(self, message: Any) -> None:
-        if self._reads.handle(ipc.API, message, self._clock()):
+    def _on_message(self, message: ipc.Message) -> None:
+        if self._reads.handle(message, self._clock()):
             self.advance()
-        elif message[0] == ipc.DISK:
-            self.link.deliver(pack([ipc.REJECTED, *message[1:], NotFound.code, "an in-memory node has no disk", None]))
+        elif isinstance(message, ipc.Disk):
+            self.link.reply(
+                ipc.Rejected(message.instance_id, message.batch, NotFound.code, "an in-memory node has no disk", None)
+            )
 
 
 class InMemoryConsensus:
@@ -166,23 +171,20 @@ class InMemoryConsensus:
         while 0 < machine.next_due_ms <= self.clock_ms:
             self._storage.apply(self.clock_ms, [])
 
-    def _on_message(self, message: Any) -> None:
+    def _on_message(self, message: ipc.Message) -> None:
         match message:
-            case [ipc.STATUS, instance_id, batch]:
-                self._reply(ipc.STATUS_REPLY, instance_id, batch, {"log_time_ms": self.clock_ms})
-            case [ipc.ADMIN, instance_id, batch, _, admin.MEMBERS | admin.MEMBERS_HERE, _]:
-                self._reply(ipc.ADMIN_DONE, instance_id, batch, self._members)
-            case [ipc.ADMIN, instance_id, batch, _, admin.VERSIONS, _]:
-                self._reply(ipc.ADMIN_DONE, instance_id, batch, {"in_use": versions.NEWEST._asdict()})
-            case [ipc.ADMIN, instance_id, batch, *_]:
+            case ipc.Status(instance_id, batch):
+                self.link.reply(ipc.Document(instance_id, batch, {"log_time_ms": self.clock_ms}))
+            case ipc.Admin(instance_id, batch, _, admin.MEMBERS | admin.MEMBERS_HERE, _):
+                self.link.reply(ipc.Document(instance_id, batch, self._members))
+            case ipc.Admin(instance_id, batch, _, admin.VERSIONS, _):
+                self.link.reply(ipc.Document(instance_id, batch, {"in_use": versions.NEWEST._asdict()}))
+            case ipc.Admin(instance_id, batch):
                 error = ChangeRefused("an in-memory node is always the only member")
-                self._reply(ipc.REJECTED, instance_id, batch, error.code, str(error), error.retry_after_s)
-            case [ipc.READ_INDEX, instance_id, batch, *_]:
-                self._reply(ipc.READ_STATE, instance_id, batch, self._storage.machine.applied_index, 0)
-            case [ipc.PROPOSE, instance_id, batch, _, queued, payload]:
+                self.link.reply(ipc.Rejected(instance_id, batch, error.code, str(error), error.retry_after_s))
+            case ipc.ReadIndex(instance_id, batch):
+                self.link.reply(ipc.ReadState(instance_id, batch, self._storage.machine.applied_index, 0))
+            case ipc.Propose(instance_id, batch, _, queued, payload):
                 if queued:
-                    self._reply(ipc.QUEUED, instance_id, batch, True)
+                    self.link.reply(ipc.Queued(instance_id, batch, True))
                 self._storage.apply(self.clock_ms, [[_NODE_ID, instance_id, batch, payload]])
-
-    def _reply(self, *message: Any) -> None:
-        self.link.deliver(pack(message))

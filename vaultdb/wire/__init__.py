@@ -1,7 +1,7 @@
 """Everything that crosses a process boundary.
 
 ipc              the messages between the processes of a node
-history          the reply to a history query, with named fields
+history          the result of a history query
 codec            msgpack
 sockets          ZeroMQ sockets and their options
 applied_table    shared memory with a few words of status

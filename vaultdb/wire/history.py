@@ -1,15 +1,27 @@
-"""The reply to a query about an earlier revision (HISTORY_REPLY in ipc.py), decoded into named fields.
+"""The result of a query about an earlier revision (`ipc.HistoryQuery`). Its rows depend on the kind of the query.
 
-In the message itself, two fields have several meanings each. Only `encode_reply` and `decode_reply` know them.
+VALUE, the state of the one key in the range at `revision`
+    [key, state, current state]
+DIFFERENCES, the keys that changed between `revision` and `until`
+    [key, state before, state after], in key order.
+VERSIONS, the latest changes of the one key in the range, up to `revision`
+    [revision, clock_ms, value | nil, time_ms, author | nil], newest first. A time is 0 if it is unknown.
+KEYS, the keys that existed at `revision`
+    [key, value, revision]. A page may have few rows or none, and still a next key.
+CHANGE_LIST, the stored changes after `revision` and up to `until`
+    [revision, clock_ms, [key, value | nil, ...], author | nil, time_ms], oldest first, with the keys in order. The page
+    ends with the revision that reaches `rows_max` changes, or earlier, and may be empty. There are rows below `oldest`
+    too, but other changes may be missing between them. A value that was purged is false.
+REVISION_AT_TIME, the last revision whose recorded time is not after `revision`, which is a time in ms here
+    One row [first, last, now_ms]. The time belongs to a revision from `first` to `last`, and the range is the same at
+    all of them. now_ms is the recorded time of the current state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from vaultdb.wire import ipc
+from msgspec import Struct, field
 
 StoredValue = list[Any]
 """A key's [value, revision], as a history query returns it.
@@ -41,12 +53,10 @@ class PurgeRecord(NamedTuple):
     author: str | None
 
 
-@dataclass
-class SearchResult:
+class SearchResult(Struct):
     """The results of a history query, in `rows`. At most one of the other fields is set."""
 
     rows: list[Any] = field(default_factory=list)
-    """The keys, versions or revisions that were found. Their format depends on the kind of query (ipc.py)."""
     next_key: bytes | None = None
     """For KEYS and DIFFERENCES, the key at which the next page starts."""
     next_revision: int | None = None
@@ -64,67 +74,3 @@ class SearchResult:
     """
     is_time_ambiguous: bool = False
     """For REVISION_AT_TIME, whether the clocks of two leaders disagreed about the requested time."""
-
-
-class HistoryReply(NamedTuple):
-    """The fields of HISTORY_REPLY."""
-
-    applied_index: int
-    revision: int
-    """The current revision of the store."""
-    oldest: int
-    """The first revision whose change is stored. The state of the revision before it can still be read."""
-    result: SearchResult
-    purges: list[PurgeRecord]
-    """For VALUE and VERSIONS, the latest purges of the key, newest first."""
-    is_busy: bool = False
-    """Whether the query was refused because too many are running. `oldest` is then 0."""
-
-
-def encode_reply(reply: HistoryReply) -> list[Any]:
-    """Return the fields of a HISTORY_REPLY message for `reply`, without the leading kind, instance id and batch
-    number.
-    """
-    oldest = ipc.BUSY_VIEWS if reply.is_busy else reply.oldest
-    purges = [[*purge] for purge in reply.purges]
-    return [reply.applied_index, reply.revision, oldest, reply.result.rows, _encode_next(reply.result), purges]
-
-
-def decode_reply(
-    kind: int, applied_index: int, revision: int, oldest: int, rows: list[Any], next_: Any, purges: Sequence[Any] = ()
-) -> HistoryReply:
-    """Decode the reply to a history query of this `kind`. The other arguments are the fields of HISTORY_REPLY
-    (ipc.py).
-    """
-    result = SearchResult(rows)
-    if next_ is not None:
-        _decode_next(kind, next_, result)
-    records = [PurgeRecord(*purge) for purge in purges]
-    return HistoryReply(applied_index, revision, max(0, oldest), result, records, is_busy=oldest < 0)
-
-
-def _encode_next(result: SearchResult) -> bytes | int | list[int] | None:
-    if result.is_time_ambiguous:
-        return [ipc.AMBIGUOUS_TIME, 0]
-    if result.first_timed is not None:
-        return [*result.first_timed]
-    if result.known_from is not None:
-        return result.known_from
-    if result.next_revision is not None:
-        return result.next_revision
-    return result.next_key
-
-
-def _decode_next(kind: int, next_: Any, result: SearchResult) -> None:
-    if kind == ipc.REVISION_AT_TIME:
-        revision, time_ms = next_
-        if revision == ipc.AMBIGUOUS_TIME:
-            result.is_time_ambiguous = True
-        else:
-            result.first_timed = TimedRevision(revision, time_ms)
-    elif kind in (ipc.VERSIONS, ipc.CHANGE_LIST):
-        result.next_revision = next_
-    elif isinstance(next_, int):
-        result.known_from = next_
-    else:
-        result.next_key = next_

@@ -21,47 +21,15 @@ Packed payloads inside these messages
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
 from vaultdb.errors import BadRequest
+from vaultdb.wire.history import PurgeRecord, SearchResult
 
 API = b"api"
 STORAGE = b"storage"
-
-PROPOSE = 1
-READ_INDEX = 2
-STATUS = 3
-REJECTED = 4
-QUEUED = 5
-READ_STATE = 6
-STATUS_REPLY = 7
-SUBSCRIBE = 8
-APPLIED = 9
-ENTRIES = 10
-READ = 11
-DIGEST = 12
-VALUES = 13
-RESULTS = 14
-DIGEST_REPLY = 15
-ADMIN = 16
-ADMIN_DONE = 17
-CHECKPOINT = 18
-CHECKPOINT_REPLY = 19
-INSTALL = 20
-SCAN = 21
-PAGE = 22
-RELEASE = 23
-POLL_CHANGES = 24
-CHANGES = 25
-HISTORY_QUERY = 26
-HISTORY_REPLY = 27
-USAGE = 28
-DISK = 29
-COMPACT = 30
-ROLL_LOG = 31
-SPACE_REPLY = 32
 
 DONE = 0
 REFUSED = 1
@@ -81,10 +49,9 @@ REVISION_AT_TIME = 4
 KEYS = 5
 CHANGE_LIST = 6
 NOW = -1
-AMBIGUOUS_TIME = -2
 
 EXACT, ESTIMATE, AT_LEAST = "exact", "estimate", "at_least"
-"""The accuracy of the figures in a reply to USAGE or DISK."""
+"""The accuracy of the figures in a reply to Usage or Disk."""
 
 
 class Message(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -232,13 +199,184 @@ class CheckpointReply(Numbered, tag=19):
     revision: int
 
 
+# Between the api and storage. The api also sends Checkpoint.
+
+
+class Results(Message, tag=14):
+    """The results of the commands that the api process `instance_id` proposed."""
+
+    instance_id: int
+    rows: list[Any]
+    """Each is a `Result` (kv/store.py). Its outcome is DONE, REFUSED for a malformed command, or FAILED."""
+    arrived_ns: int = 0
+    """The earliest time at which the entries may have reached storage, or 0 if that is unknown."""
+
+
+class StateQuery(Numbered):
+    """A request that waits until storage has reached an index and a revision. It gets no reply after its deadline."""
+
+    min_index: int
+    min_revision: int
+    deadline_ns: int
+
+
+class StateReply(Numbered):
+    """A reply about one consistent state."""
+
+    applied_index: int
+    revision: int
+
+
+class Read(StateQuery, tag=11):
+    keys: list[bytes]
+
+
+class Values(StateReply, tag=13):
+    """The reply to Read."""
+
+    values: list[Any]
+    """A `Versioned` (kv/store.py) or None for as many of the keys as fit into a message, but at least for the first."""
+
+
+class Scan(StateQuery, tag=21):
+    """Asks for one page of the keys in [start, end). An empty `end` is no upper bound."""
+
+    view: int
+    """This is 0 for a new view of the current state, or the view of an earlier Page."""
+    start: bytes
+    end: bytes
+    keys_max: int
+    flags: int
+    """REVERSE, KEYS_ONLY, COUNT_ONLY (which ignores `keys_max`), and KEEP, which keeps the view for another page."""
+    revision_at_least: int
+
+    def __post_init__(self) -> None:
+        self.keys_max = max(1, self.keys_max)
+
+
+class Page(StateReply, tag=22):
+    """The reply to Scan."""
+
+    view: int
+    """The view for the next page, or 0 if nothing is left or KEEP was not set. It is NO_VIEW if the requested view has
+    expired, and BUSY_VIEWS if too many are in use.
+    """
+    rows: list[Any]
+    """The key, value and revision of each row. There may be none if storage searched for a second without a match."""
+    more: bool
+    keys: int
+    """The number of rows, or with COUNT_ONLY of all keys in the range."""
+    next: bytes
+    """With `more`, the start of the remaining range, or with REVERSE its end."""
+
+
+class Release(Message, tag=23):
+    """Releases a view. There is no reply."""
+
+    view: int
+
+
+class PollChanges(Numbered, tag=24):
+    """Asks for the events from `from_revision` on. If there are none yet, it waits for one until the deadline."""
+
+    from_revision: int
+    bytes_max: int
+    deadline_ns: int
+
+
+class Changes(Numbered, tag=25):
+    """The reply to PollChanges."""
+
+    revision: int
+    oldest: int
+    """The first revision whose event is stored. If it is above `from_revision`, no events are sent."""
+    events: list[Any]
+    """Consecutive events (kv/store.py). The first may exceed `bytes_max`."""
+
+
+class HistoryQuery(StateQuery, tag=26):
+    """Asks about the keys in [start, end) at an earlier revision, or at NOW. history.py describes the kinds."""
+
+    kind: Annotated[int, msgspec.Meta(ge=VALUE, le=CHANGE_LIST)]
+    start: bytes
+    end: bytes
+    revision: int
+    until: int
+    rows_max: int
+
+    def __post_init__(self) -> None:
+        self.rows_max = max(1, self.rows_max)
+
+
+class HistoryReply(StateReply, tag=27):
+    """There are no rows if the requested revision is below `oldest` - 1 or above the current `revision`."""
+
+    oldest: int
+    """The first revision whose change is stored."""
+    result: SearchResult
+    purges: list[PurgeRecord]
+    """For VALUE and VERSIONS, the latest purges of the key, newest first."""
+    is_busy: bool = False
+    """Whether the query was refused because too many are running."""
+
+
+class Usage(StateQuery, tag=28):
+    """Asks for the keys and bytes under `prefix`, from `start` on, by their next segment."""
+
+    prefix: bytes
+    start: bytes
+    separator: bytes
+    by_name: bool
+    limit: int
+
+
+class Disk(Numbered, tag=29):
+    """Asks for the sizes of the node's files and of the parts of its database."""
+
+
+class Compact(Numbered, tag=30):
+    """Asks for the state of a compaction. An unknown job is started, and covers the entries up to `min_index`."""
+
+    job: int
+    min_index: int
+
+
+class Digest(Numbered, tag=12):
+    """Asks for the state hash, which may take seconds."""
+
+
+class DigestReply(StateReply, tag=15):
+    keys: int
+    digest: str
+
+
 ApiToConsensus = Propose | ReadIndex | Admin | Status | RollLog
+ApiToStorage = (
+    Read | Scan | Release | PollChanges | HistoryQuery | Usage | Disk | Compact | Digest | Checkpoint | Status
+)
 StorageToConsensus = Subscribe | Applied | CheckpointReply
 ConsensusToStorage = Entries | Install | Checkpoint
-ToApi = Queued | ReadState | Rejected | Document
+ToApi = (
+    Results
+    | Queued
+    | ReadState
+    | Rejected
+    | Document
+    | Values
+    | Page
+    | Changes
+    | HistoryReply
+    | DigestReply
+    | CheckpointReply
+)
 
-encode: Callable[[Message], bytes] = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(ApiToConsensus | StorageToConsensus | ConsensusToStorage | ToApi).decode
+Send = Callable[[Message], None]
+"""A function that sends a message, or drops it if the receiver is not connected."""
+
+encode: Callable[[Message], bytes] = msgspec.msgpack.encode
+_decode = msgspec.msgpack.Decoder(
+    ApiToConsensus | ApiToStorage | StorageToConsensus | ConsensusToStorage | ToApi
+).decode
 
 
 def decode(frame: bytes) -> Message:
@@ -248,25 +386,3 @@ def decode(frame: bytes) -> Message:
     except (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
         raise BadRequest(f"internal error: another process of this node sent an invalid message ({error})") from error
     return message
-
-
-_FIELDS: dict[int, list[type]] = {
-    PROPOSE: [int, int, int, bool, bytes],
-    READ_INDEX: [int] * 4,
-    APPLIED: [int] * 5,
-    ENTRIES: [int, int, list],
-    READ: [int] * 5 + [list],
-}
-"""The field types of the most frequent messages."""
-_BYTES = {bytes}
-
-
-def is_well_formed(message: list[Any]) -> bool:
-    """Return whether a message of a kind in _FIELDS has the right field types. A list field must contain only bytes.
-
-    Patterns such as `int(batch)` check the same, but take a microsecond each: CPython 3.11 raises an error internally.
-    """
-    last = message[-1]
-    return [*map(type, message[1:])] == _FIELDS[message[0]] and (
-        type(last) is not list or set(map(type, last)) <= _BYTES
-    )

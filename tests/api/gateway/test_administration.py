@@ -16,12 +16,12 @@ CHANGES = [{"change": "remove", "id": 3}]
 async def test_a_request_is_one_message_and_returns_the_reply_document(node: ScriptedNode) -> None:
     pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
     await turn()
-    number, deadline_ns, operation, argument = node.consensus.take(ipc.ADMIN)
+    number, deadline_ns, operation, argument = node.consensus.take(ipc.Admin)
     assert node.has_timeout(5_000, deadline_ns)
     assert (operation, argument) == ("change", CHANGES)
-    node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
+    node.consensus.send(ipc.Document, number, {"index": 7})
     assert await pending == {"index": 7}
-    node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
+    node.consensus.send(ipc.Document, number, {"index": 7})
     assert node.counters.stray == 1
 
 
@@ -36,8 +36,8 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
     ):
         pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
         await turn()
-        number = node.consensus.take(ipc.ADMIN)[0]
-        node.consensus.send(ipc.REJECTED, number, code, "why", None)
+        number = node.consensus.take(ipc.Admin)[0]
+        node.consensus.send(ipc.Rejected, number, code, "why", None)
         error = await failure_of(pending)
         assert isinstance(error, kind)
         assert (str(error), error.code) == ("why", code)
@@ -54,7 +54,7 @@ async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: S
     ):
         pending = asyncio.ensure_future(request)
         await turn()
-        node.consensus.take(ipc.ADMIN)
+        node.consensus.take(ipc.Admin)
         node.earlier(4_900)
         assert not pending.done()
         node.later(5_100)
@@ -78,13 +78,13 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
     pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
     question = asyncio.ensure_future(node.gateway.members())
     await turn()
-    assert [message[5] for message in node.consensus.sent] == [CHANGES, None]
+    assert [message.argument for message in node.consensus.sent] == [CHANGES, None]
     node.consensus.sent.clear()
     node.consensus.die()
     node.consensus.come_back()
-    number, _, operation, _ = node.consensus.take(ipc.ADMIN)
+    number, _, operation, _ = node.consensus.take(ipc.Admin)
     assert operation == "members"
-    node.consensus.send(ipc.ADMIN_DONE, number, {"leader": 1})
+    node.consensus.send(ipc.Document, number, {"leader": 1})
     assert await question == {"leader": 1}
     node.later(5_100)
     assert isinstance(await failure_of(pending), Unknown)
@@ -96,12 +96,12 @@ async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
     await turn()
     assert isinstance(await failure_of(node.gateway.members()), Busy)
     for message in node.consensus.sent:
-        node.consensus.send(ipc.ADMIN_DONE, message[2], {})
+        node.consensus.send(ipc.Document, message.batch, {})
     node.consensus.sent.clear()
     assert await asyncio.gather(*pending) == [{}] * len(pending)
     again = asyncio.ensure_future(node.gateway.members())
     await turn()
-    node.consensus.send(ipc.ADMIN_DONE, node.consensus.take(ipc.ADMIN)[0], {})
+    node.consensus.send(ipc.Document, node.consensus.take(ipc.Admin)[0], {})
     assert await again == {}
 
 

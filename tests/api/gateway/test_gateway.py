@@ -41,14 +41,14 @@ async def test_writes_of_one_loop_iteration_share_a_message(node: ScriptedNode) 
     """Promise: the writes of one loop iteration share a message, so its cost is not paid for each request."""
     futures = [node.write(b"k%d" % i) for i in range(50)]
     await turn()
-    number, deadline_ns, queued, payload = node.consensus.take(ipc.PROPOSE)
+    number, deadline_ns, queued, payload = node.consensus.take(ipc.Propose)
     assert not queued
     assert node.has_timeout(5_000, deadline_ns)
     batch = unpack(payload)
     assert [command for _, command in batch] == [[commands.PUT, [b"k%d" % i, b"v"]] for i in range(50)]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 7 + i, 1] for i, (request, _) in enumerate(batch)])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 7 + i, 1] for i, (request, _) in enumerate(batch)])
     assert [(await future) for future in futures] == [WriteResult(7 + i, 1) for i in range(50)]
-    node.consensus.send(ipc.REJECTED, number, "busy", "late", 1)
+    node.consensus.send(ipc.Rejected, number, "busy", "late", 1)
     assert node.counters.stray == 1
 
 
@@ -59,11 +59,11 @@ async def test_refused_writes_are_not_counted_as_writes(node: ScriptedNode) -> N
     for key, is_served in ((b"first", False), (b"refused", False), (b"first", True), (b"served", True)):
         pending = write_all(node.gateway, [commands.put([(key, b"")])] * 200)
         await turn()
-        number, _, _, payload = node.consensus.take(ipc.PROPOSE)
+        number, _, _, payload = node.consensus.take(ipc.Propose)
         if is_served:
-            node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)])
+            node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)])
         else:
-            node.consensus.send(ipc.REJECTED, number, "not_leader", "there is no quorum", 1)
+            node.consensus.send(ipc.Rejected, number, "not_leader", "there is no quorum", 1)
         await pending
     sampler.end_second()
     assert node.counters.writes == 400
@@ -75,10 +75,10 @@ async def test_the_author_is_sent_only_when_it_changes(node: ScriptedNode) -> No
     for by in ("", "ada", "ada", "bob", ""):
         node.gateway.propose([commands.delete([b"k"])], lambda _: None, by=by)
     await turn()
-    *_, payload = node.consensus.take(ipc.PROPOSE)
+    *_, payload = node.consensus.take(ipc.Propose)
     items = [item if type(item) is str else "a request" for item in unpack(payload)]
     assert items == ["a request", "ada", "a request", "a request", "bob", "a request", "", "a request"]
-    node.storage.send(ipc.RESULTS, [[item[0], ipc.DONE, 1, 1] for item in unpack(payload) if type(item) is list])
+    node.storage.send(ipc.Results, [[item[0], ipc.DONE, 1, 1] for item in unpack(payload) if type(item) is list])
 
 
 @scripted
@@ -87,11 +87,11 @@ async def test_queued_writes_are_sent_separately(node: ScriptedNode) -> None:
     await turn()
     first, second = node.consensus.sent
     node.consensus.sent.clear()
-    assert (first[4], second[4]) == (False, True)
-    node.consensus.send(ipc.QUEUED, second[2], True)
+    assert (first.queued, second.queued) == (False, True)
+    node.consensus.send(ipc.Queued, second.batch, True)
     assert await queued == WriteResult(0, 0, queued=True)
     assert not plain.done()
-    node.storage.send(ipc.RESULTS, [[r, ipc.DONE, 1, 1] for m in (first, second) for r in node.requests_of(m[5])])
+    node.storage.send(ipc.Results, [[r, ipc.DONE, 1, 1] for m in (first, second) for r in node.requests_of(m.payload)])
     assert await plain == WriteResult(1, 1)
 
 
@@ -100,10 +100,10 @@ async def test_a_full_queue_waits_for_the_commit(node: ScriptedNode) -> None:
     """Promise: if the QUEUED reply says that the write was not accepted, the result comes from the commit."""
     future = node.write(queued=True)
     await turn()
-    number, _, _, payload = node.consensus.take(ipc.PROPOSE)
-    node.consensus.send(ipc.QUEUED, number, False)
+    number, _, _, payload = node.consensus.take(ipc.Propose)
+    node.consensus.send(ipc.Queued, number, False)
     assert not future.done()
-    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 3, 1]])
+    node.storage.send(ipc.Results, [[node.requests_of(payload)[0], ipc.DONE, 3, 1]])
     assert await future == WriteResult(3, 1, queued=False)
 
 
@@ -113,11 +113,11 @@ async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode
     pairs = [(b"k%d" % i, b"x" * limits.VALUE_BYTES_MAX) for i in range(11)]
     futures = [write(node.gateway, commands.put(pairs[i : i + 2])) for i in range(0, 11, 2)]
     await turn()
-    payloads = [message[5] for message in node.consensus.sent]
+    payloads = [message.payload for message in node.consensus.sent]
     assert len(payloads) > 1
     assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
     requests = [request for payload in payloads for request in node.requests_of(payload)]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, request, 2] for request in requests])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, request, 2] for request in requests])
     assert len(await asyncio.gather(*futures)) == 6
 
 
@@ -130,10 +130,10 @@ async def test_writes_that_belong_together_are_not_split(node: ScriptedNode) -> 
     others = [node.write(value=b"x" * half) for _ in range(8)]
     together = write_all(node.gateway, [commands.put([(b"%d" % i, b"x" * half)]) for i in range(6)])
     await turn()
-    first, second = [unpack(message[-1]) for message in node.consensus.sent]
+    first, second = [unpack(message.payload) for message in node.consensus.sent]
     assert [len(first), len(second)] == [8, 6]
     for request, _ in [*first, *second]:
-        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+        node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1]])
     assert await together == [WriteResult(1, 1)] * 6
     assert all(future.done() for future in others)
     node.consensus.sent.clear()
@@ -145,19 +145,19 @@ async def test_writes_too_large_for_one_message_are_split(node: ScriptedNode) ->
     value = b"x" * limits.VALUE_BYTES_MAX
     together = write_all(node.gateway, [commands.put([(b"%d" % i, value)]) for i in range(9)])
     await turn()
-    payloads = [message[5] for message in node.consensus.sent]
+    payloads = [message.payload for message in node.consensus.sent]
     assert [len(unpack(payload)) for payload in payloads] == [4, 4, 1]
     assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
-    first, second, third = [message[2] for message in node.consensus.sent]
+    first, second, third = [message.batch for message in node.consensus.sent]
     node.consensus.sent.clear()
-    node.consensus.send(ipc.REJECTED, second, "busy", "full", 1)
+    node.consensus.send(ipc.Rejected, second, "busy", "full", 1)
     requests = [request for payload in (payloads[2], payloads[0]) for request in node.requests_of(payload)]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, request, 1] for request in requests])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, request, 1] for request in requests])
     outcomes = await together
     assert [isinstance(outcome, Busy) for outcome in outcomes] == [False] * 4 + [True] * 4 + [False]
     assert [outcome.revision for outcome in outcomes] == [*sorted(requests)[:4], *[None] * 4, max(requests)]
     for number in (first, third):
-        node.consensus.send(ipc.REJECTED, number, "busy", "late", 1)
+        node.consensus.send(ipc.Rejected, number, "busy", "late", 1)
     assert node.counters.stray == 2
 
 
@@ -166,9 +166,9 @@ async def test_the_log_time_is_requested(node: ScriptedNode) -> None:
     """Promise: a request for the log time has the same timeout as any other request."""
     pending = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
-    [number] = node.consensus.take(ipc.STATUS)
+    [number] = node.consensus.take(ipc.Status)
     node.earlier(4_900)
-    node.consensus.send(ipc.STATUS_REPLY, number, {"log_time_ms": 7})
+    node.consensus.send(ipc.Document, number, {"log_time_ms": 7})
     assert await pending == 7
 
 
@@ -180,14 +180,14 @@ async def test_reads_of_one_loop_iteration_share_a_request(node: ScriptedNode) -
     count = 20
     futures = [node.read(b"k%d" % i) for i in range(count)]
     await turn()
-    number, *_ = node.consensus.take(ipc.READ_INDEX)
+    number, *_ = node.consensus.take(ipc.ReadIndex)
     assert node.storage.sent == []
-    node.consensus.send(ipc.READ_STATE, number, 42)
+    node.consensus.send(ipc.ReadState, number, 42)
     for requested, expected in ((count, 15), (5, 5)):
-        fetch_number, min_index, _, _, keys = node.storage.take(ipc.READ)
+        fetch_number, min_index, _, _, keys = node.storage.take(ipc.Read)
         assert (min_index, len(keys)) == (42, requested)
         values = [None if k == b"k1" else [b"v" + k, 5] for k in keys[:expected]]
-        node.storage.send(ipc.VALUES, fetch_number, 50, 9, values)
+        node.storage.send(ipc.Values, fetch_number, 50, 9, values)
     results = [await future for future in futures]
     assert results[0] == ReadResult(b"vk0", 5, 50, 9, 0)
     assert results[1] == ReadResult(None, 0, 50, 9, 0)
@@ -199,20 +199,20 @@ async def test_a_read_never_uses_an_index_requested_before_it_arrived(node: Scri
     """Promise: reads are linearizable. Catches: a later read joins a batch whose READ_INDEX is already in flight."""
     early = node.read(b"a")
     await turn()
-    first, *_ = node.consensus.take(ipc.READ_INDEX)
+    first, *_ = node.consensus.take(ipc.ReadIndex)
     late = node.read(b"b")
-    node.consensus.send(ipc.READ_STATE, first, 10)
-    fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, first, 10)
+    fetch, min_index, _, _, keys = node.storage.take(ipc.Read)
     assert (min_index, keys) == (10, [b"a"])
-    node.storage.send(ipc.VALUES, fetch, 10, 1, [None])
+    node.storage.send(ipc.Values, fetch, 10, 1, [None])
     await early
     await turn()
-    second, *_ = node.consensus.take(ipc.READ_INDEX)
+    second, *_ = node.consensus.take(ipc.ReadIndex)
     assert second != first
-    node.consensus.send(ipc.READ_STATE, second, 12)
-    fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, second, 12)
+    fetch, min_index, _, _, keys = node.storage.take(ipc.Read)
     assert (min_index, keys) == (12, [b"b"])
-    node.storage.send(ipc.VALUES, fetch, 12, 1, [None])
+    node.storage.send(ipc.Values, fetch, 12, 1, [None])
     await late
 
 
@@ -222,9 +222,9 @@ async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
     node.consensus.is_reachable = False
     futures = [node.read(b"k", STALE) for _ in range(3)]
     await turn()
-    number, min_index, _, _, keys = node.storage.take(ipc.READ)
+    number, min_index, _, _, keys = node.storage.take(ipc.Read)
     assert (min_index, keys) == (0, [b"k"] * 3)
-    node.storage.send(ipc.VALUES, number, 1, 1, [[b"v", 1]] * 3)
+    node.storage.send(ipc.Values, number, 1, 1, [[b"v", 1]] * 3)
     assert [(await future).value for future in futures] == [b"v"] * 3
 
 
@@ -239,7 +239,7 @@ async def test_a_rejection_keeps_its_class_message_and_retry_after(node: Scripte
         proposal, question = node.consensus.sent
         node.consensus.sent.clear()
         for message in (proposal, question):
-            node.consensus.send(ipc.REJECTED, message[2], code, "because", 3)
+            node.consensus.send(ipc.Rejected, message.batch, code, "because", 3)
         for future in (write, read):
             error = await failure_of(future)
             assert type(error) is kind
@@ -252,8 +252,8 @@ async def test_a_rejection_keeps_its_class_message_and_retry_after(node: Scripte
 async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node: ScriptedNode) -> None:
     future = node.write()
     await turn()
-    payload = node.consensus.take(ipc.PROPOSE)[3]
-    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
+    payload = node.consensus.take(ipc.Propose)[3]
+    node.storage.send(ipc.Results, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
     error = await failure_of(future)
     assert isinstance(error, Rejected)
     assert "vaultdb cluster upgrade" in str(error)
@@ -264,12 +264,12 @@ async def test_sent_and_unanswered_is_unknown(node: ScriptedNode) -> None:
     """Promise: once PROPOSE has been sent, a timeout is never reported as a rejection."""
     future = node.write()
     await turn()
-    payload = node.consensus.take(ipc.PROPOSE)[3]
+    payload = node.consensus.take(ipc.Propose)[3]
     node.earlier(4_900)
     assert not future.done()
     node.later(5_001)
     assert isinstance(await failure_of(future), Unknown)
-    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    node.storage.send(ipc.Results, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
     assert node.counters.stray == 1
 
 
@@ -294,9 +294,9 @@ async def test_pending_requests_are_sent_in_order_when_the_process_is_back(node:
         futures.append(node.write(b"k%d" % i))
         await turn()
     node.consensus.come_back()
-    payloads = [unpack(message[5]) for message in node.consensus.sent]
+    payloads = [unpack(message.payload) for message in node.consensus.sent]
     assert [command[1][0] for [(_, command)] in payloads] == [b"k0", b"k1", b"k2"]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for [(request, _)] in payloads])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for [(request, _)] in payloads])
     await asyncio.gather(*futures)
 
 
@@ -307,7 +307,7 @@ async def test_a_proposal_is_never_sent_twice(node: ScriptedNode) -> None:
     """
     future = node.write()
     await turn()
-    node.consensus.take(ipc.PROPOSE)
+    node.consensus.take(ipc.Propose)
     node.consensus.die()
     node.consensus.come_back()
     node.earlier(4_000)
@@ -321,7 +321,7 @@ async def test_writes_lost_in_a_consensus_crash_soon_end_as_unknown(node: Script
     """Promise: a client need not wait for the full timeout before it retries with the same idempotency key."""
     future = node.write()
     await turn()
-    node.consensus.take(ipc.PROPOSE)
+    node.consensus.take(ipc.Propose)
     node.consensus.die()
     node.earlier(1_400)
     assert not future.done()
@@ -334,9 +334,9 @@ async def test_results_may_come_after_consensus_died(node: ScriptedNode) -> None
     """Promise: a committed write succeeds, even if the consensus process that proposed it has died."""
     future = node.write()
     await turn()
-    payload = node.consensus.take(ipc.PROPOSE)[3]
+    payload = node.consensus.take(ipc.Propose)[3]
     node.consensus.die()
-    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    node.storage.send(ipc.Results, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
     assert await future == WriteResult(1, 1)
 
 
@@ -345,17 +345,17 @@ async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> Non
     """Promise: if storage dies, its pending reads are resent with a new request number and the same read index."""
     future = node.read(b"k")
     await turn()
-    node.consensus.send(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 10)
-    first = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, node.consensus.take(ipc.ReadIndex)[0], 10)
+    first = node.storage.take(ipc.Read)
     node.storage.die()
     assert node.storage.sent == []
     node.storage.come_back()
-    second = node.storage.take(ipc.READ)
+    second = node.storage.take(ipc.Read)
     assert second[0] != first[0]
     assert second[1:] == first[1:]
-    node.storage.send(ipc.VALUES, first[0], 9, 1, [[b"old", 1]])
+    node.storage.send(ipc.Values, first[0], 9, 1, [[b"old", 1]])
     assert not future.done()
-    node.storage.send(ipc.VALUES, second[0], 10, 2, [[b"new", 2]])
+    node.storage.send(ipc.Values, second[0], 10, 2, [[b"new", 2]])
     assert (await future).value == b"new"
     assert (node.counters.resent, node.counters.stray) == (1, 1)
 
@@ -365,16 +365,16 @@ async def test_a_query_is_resent_when_consensus_restarts(node: ScriptedNode) -> 
     """Promise: if consensus dies, READ_INDEX is resent, and a late reply to the first request is ignored."""
     future = node.read(b"k")
     await turn()
-    first, *_ = node.consensus.take(ipc.READ_INDEX)
+    first, *_ = node.consensus.take(ipc.ReadIndex)
     node.consensus.die()
     node.consensus.come_back()
-    second, *_ = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.send(ipc.READ_STATE, first, 1)
+    second, *_ = node.consensus.take(ipc.ReadIndex)
+    node.consensus.send(ipc.ReadState, first, 1)
     assert node.storage.sent == []
-    node.consensus.send(ipc.READ_STATE, second, 5)
-    number, min_index, _, _, _ = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, second, 5)
+    number, min_index, _, _, _ = node.storage.take(ipc.Read)
     assert min_index == 5
-    node.storage.send(ipc.VALUES, number, 5, 1, [None])
+    node.storage.send(ipc.Values, number, 5, 1, [None])
     await future
 
 
@@ -383,12 +383,12 @@ async def test_an_unanswered_read_is_resent(node: ScriptedNode) -> None:
     """Promise: a lost reply delays the read by a second, but does not make it fail."""
     future = node.read(b"k", STALE)
     await turn()
-    node.storage.take(ipc.READ)
+    node.storage.take(ipc.Read)
     node.earlier(FETCH_RESEND_MS // 2)
     assert node.storage.sent == []
     node.later(FETCH_RESEND_MS + 1)
-    number = node.storage.take(ipc.READ)[0]
-    node.storage.send(ipc.VALUES, number, 1, 1, [None])
+    number = node.storage.take(ipc.Read)[0]
+    node.storage.send(ipc.Values, number, 1, 1, [None])
     await future
 
 
@@ -399,13 +399,13 @@ async def test_a_read_that_waits_for_a_revision_is_sent_once(node: ScriptedNode)
     """
     future = node.read(b"k", ConsistencyLevel("session", min_revision=9))
     await turn()
-    node.storage.take(ipc.READ)
+    node.storage.take(ipc.Read)
     node.later(FETCH_RESEND_MS + 1)
     assert node.storage.sent == []
     node.storage.die()
     node.storage.come_back()
-    number = node.storage.take(ipc.READ)[0]
-    node.storage.send(ipc.VALUES, number, 9, 9, [None])
+    number = node.storage.take(ipc.Read)[0]
+    node.storage.send(ipc.Values, number, 9, 9, [None])
     await future
 
 
@@ -427,21 +427,22 @@ async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> N
     """
     write, read = node.write(), node.read(b"k", STALE)
     await turn()
-    payload = node.consensus.take(ipc.PROPOSE)[3]
-    number = node.storage.take(ipc.READ)[0]
+    payload = node.consensus.take(ipc.Propose)[3]
+    number = node.storage.take(ipc.Read)[0]
     request = node.requests_of(payload)[0]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 99, 1]], instance_id=ME - 1)
-    node.storage.send(ipc.VALUES, number, 1, 1, [[b"old", 1]], instance_id=ME - 1)
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 99, 1]], instance_id=ME - 1)
+    node.storage.send(ipc.Values, number, 1, 1, [[b"old", 1]], instance_id=ME - 1)
     assert not write.done()
     assert not read.done()
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
-    node.storage.send(ipc.VALUES, number, 1, 1, [[b"new", 1]])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1]])
+    node.storage.send(ipc.Values, number, 1, 1, [[b"new", 1]])
     assert (await write).revision == 1
     assert (await read).value == b"new"
 
 
 @pytest.mark.parametrize(
-    "frame", [b"", b"\xc1", pack(7), pack([]), pack([999, ME]), pack([ipc.VALUES]), pack({"a": 1})]
+    "frame",
+    [b"", b"\xc1", pack(7), pack([]), pack([999, ME]), ipc.encode(ipc.Values(ME, 1, 1, 1, None)), pack({"a": 1})],
 )
 def test_an_invalid_message_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
     """Promise: a malformed message from another process of the node is a bug, so it raises `BrokenInvariant`."""
@@ -486,22 +487,22 @@ def test_new_writes_are_rejected_behind_a_long_slow_backlog(monkeypatch: pytest.
     async def run(node: ScriptedNode) -> None:
         first = node.write()
         await turn()
-        [request] = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+        [request] = node.requests_of(node.consensus.take(ipc.Propose)[3])
         writes = [node.write() for _ in range(12)]
         await turn()
-        requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+        requests = node.requests_of(node.consensus.take(ipc.Propose)[3])
         node.later(2_000)
         writes.append(node.write())
         monkeypatch.setattr(writing, "monotonic_ns", lambda: monotonic_ns() + 4 * limits.API_WAIT_MS * NS_PER_MS)
-        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+        node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1]])
         assert (await first).revision == 1
         node.later(0)
         with pytest.raises(Busy, match="overloaded"):
             await node.write()
-        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
+        node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
         with pytest.raises(Busy, match="overloaded"):
             await node.write()
-        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
+        node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
         writes.append(node.write())
         node.gateway.close()
         await asyncio.gather(*writes, return_exceptions=True)
@@ -530,8 +531,8 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         with pytest.raises(Busy, match="10000"):
             await node.write(value=b"x" * 1_000)
         await turn()
-        payload = node.consensus.take(ipc.PROPOSE)[3]
-        node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+        payload = node.consensus.take(ipc.Propose)[3]
+        node.storage.send(ipc.Results, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
         await first
         second = node.write(value=b"x" * 9_000)
         await turn()
@@ -547,7 +548,7 @@ async def test_status_is_null_for_an_unresponsive_process(node: ScriptedNode) ->
     node.storage.is_reachable = False
     status = asyncio.ensure_future(node.gateway.process_statuses())
     await turn()
-    node.consensus.send(ipc.STATUS_REPLY, node.consensus.take(ipc.STATUS)[0], {"role": "follower"})
+    node.consensus.send(ipc.Document, node.consensus.take(ipc.Status)[0], {"role": "follower"})
     node.later(501)
     siblings = await status
     assert siblings == ({"role": "follower"}, None)
@@ -563,7 +564,7 @@ async def test_digest_and_its_bound(node: ScriptedNode) -> None:
     node.storage.sent.clear()
     node.storage.come_back()
     for message in node.storage.sent:
-        node.storage.send(ipc.DIGEST_REPLY, message[2], 8, 4, 2, "ab")
+        node.storage.send(ipc.DigestReply, message.batch, 8, 4, 2, "ab")
     assert [await digest for digest in digests] == [Digest(8, 4, 2, "ab")] * DIGESTS_MAX
 
 
@@ -571,14 +572,14 @@ async def test_digest_and_its_bound(node: ScriptedNode) -> None:
 async def test_ready_is_a_linearizable_read(node: ScriptedNode) -> None:
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
-    node.consensus.send(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 3)
-    number, min_index, _, _, _ = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, node.consensus.take(ipc.ReadIndex)[0], 3)
+    number, min_index, _, _, _ = node.storage.take(ipc.Read)
     assert min_index == 3
-    node.storage.send(ipc.VALUES, number, 3, 1, [None])
+    node.storage.send(ipc.Values, number, 3, 1, [None])
     await ready
     unready = asyncio.ensure_future(node.gateway.ready())
     await turn()
-    _, refuse_at_ns, _ = node.consensus.take(ipc.READ_INDEX)
+    _, refuse_at_ns, _ = node.consensus.take(ipc.ReadIndex)
     # Consensus knows the reason, so it must reject the read before the one-second timeout.
     assert node.has_timeout(800, refuse_at_ns)
     node.later(1_001)
@@ -593,11 +594,11 @@ async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Scripte
     """
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
-    node.consensus.send(ipc.REJECTED, node.consensus.take(ipc.READ_INDEX)[0], "unavailable", "no data; `add` it", 1)
+    node.consensus.send(ipc.Rejected, node.consensus.take(ipc.ReadIndex)[0], "unavailable", "no data; `add` it", 1)
     assert str(await failure_of(ready)) == "no data; `add` it"
     stale = node.read(b"k", STALE)
     await turn()
-    node.storage.send(ipc.VALUES, node.storage.take(ipc.READ)[0], 0, 0, [None])
+    node.storage.send(ipc.Values, node.storage.take(ipc.Read)[0], 0, 0, [None])
     error = await failure_of(stale)
     assert (type(error), str(error)) == (
         Unavailable,
@@ -635,9 +636,9 @@ async def test_a_client_that_gave_up_does_not_affect_others(node: ScriptedNode) 
     cancelled.cancel()
     read_cancelled.cancel()
     proposal, question = node.consensus.sent
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(proposal[5])])
-    node.consensus.send(ipc.READ_STATE, question[2], 1)
-    node.storage.send(ipc.VALUES, node.storage.take(ipc.READ)[0], 1, 1, [None, None])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request in node.requests_of(proposal.payload)])
+    node.consensus.send(ipc.ReadState, question.batch, 1)
+    node.storage.send(ipc.Values, node.storage.take(ipc.Read)[0], 1, 1, [None, None])
     assert (await remaining).revision == 1
     assert (await read_remaining).value is None
 
@@ -658,13 +659,13 @@ async def test_writes_are_sent_with_their_idempotency_key(node: ScriptedNode) ->
     futures = [write(node.gateway, commands.put([(b"k", value)]), once) for value, once in given]
     futures.append(node.write())
     await turn()
-    batch = unpack(node.consensus.take(ipc.PROPOSE)[3])
+    batch = unpack(node.consensus.take(ipc.Propose)[3])
     first, second, third = (item[2] for item in batch[:3])
     assert (first[:2], second[:2], third[:4]) == ([0, b"order-1"], [0, b"order-1"], [1, b"\xab", 7, 5])
     assert len(batch[3]) == 2
     assert first[-1] == third[-1] != second[-1]
     assert {len(once[-1]) for once in (first, second, third)} == {limits.FINGERPRINT_BYTES}
-    node.storage.send(ipc.RESULTS, [[item[0], ipc.DONE, 3, 1, None, True] for item in batch])
+    node.storage.send(ipc.Results, [[item[0], ipc.DONE, 3, 1, None, True] for item in batch])
     assert [await future for future in futures] == [WriteResult(3, 1, replayed=True)] * 4
 
 
@@ -673,12 +674,12 @@ async def test_a_failure_keeps_all_its_details(node: ScriptedNode) -> None:
     """Promise: each failure of the state machine is raised as its own error class, with all its details."""
     futures = [node.write() for _ in FAILURES]
     await turn()
-    requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+    requests = node.requests_of(node.consensus.take(ipc.Propose)[3])
     results = [
         [request, ipc.FAILED, 9, 0, [code, f"the {code}", {"key": b"k%d" % i, "min": i}], i % 2 == 1]
         for i, (request, code) in enumerate(zip(requests, FAILURES, strict=True))
     ]
-    node.storage.send(ipc.RESULTS, results)
+    node.storage.send(ipc.Results, results)
     for i, (future, code) in enumerate(zip(futures, FAILURES, strict=True)):
         error = await failure_of(future)
         assert type(error) is FAILURES[code]
@@ -717,9 +718,9 @@ async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) ->
             future = write(node.gateway, command, name)
             charged = node.gateway.stats()["outbox_bytes"]
             await turn()
-            payload = node.consensus.take(ipc.PROPOSE)[3]
+            payload = node.consensus.take(ipc.Propose)[3]
             assert len(payload) <= charged, command[0]
-            node.storage.send(ipc.RESULTS, [[unpack(payload)[0][0], ipc.DONE, 1, 1]])
+            node.storage.send(ipc.Results, [[unpack(payload)[0][0], ipc.DONE, 1, 1]])
             await future
 
 
@@ -734,8 +735,8 @@ async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
             node.write()
 
     def proposed() -> int:
-        requests = unpack(node.consensus.take(ipc.PROPOSE)[3])
-        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request, _ in requests])
+        requests = unpack(node.consensus.take(ipc.Propose)[3])
+        node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request, _ in requests])
         return len(requests)
 
     begin(1)
@@ -765,8 +766,8 @@ async def test_a_burst_does_not_wait_for_long_loop_iterations(node: ScriptedNode
         for request in range(1, 4):
             writes.append(node.write())
             await asyncio.sleep(0)
-            assert node.requests_of(node.consensus.take(ipc.PROPOSE)[3]) == [request]
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in range(1, 4)])
+            assert node.requests_of(node.consensus.take(ipc.Propose)[3]) == [request]
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1] for request in range(1, 4)])
     await asyncio.gather(*writes)
 
 
@@ -793,23 +794,23 @@ async def test_reads_wait_for_the_request_in_flight(node: ScriptedNode) -> None:
 
     ask("a")
     await turn()
-    (first, _, _) = node.consensus.take(ipc.READ_INDEX)
+    (first, _, _) = node.consensus.take(ipc.ReadIndex)
     ask("b")
     ask("c")
     await turn()
     assert node.consensus.sent == []
-    node.consensus.send(ipc.READ_STATE, first, 7, 0)
-    number, index, *_, keys = node.storage.take(ipc.READ)
+    node.consensus.send(ipc.ReadState, first, 7, 0)
+    number, index, *_, keys = node.storage.take(ipc.Read)
     assert (index, keys) == (7, [b"a"])
-    node.storage.send(ipc.VALUES, number, 7, 5, [[b"1", 5]])
+    node.storage.send(ipc.Values, number, 7, 5, [[b"1", 5]])
     await turn()
     assert found == [("a", [b"1", 5])]
-    (second, _, _) = node.consensus.take(ipc.READ_INDEX)
+    (second, _, _) = node.consensus.take(ipc.ReadIndex)
     ask("d")
     while not node.consensus.sent:  # The read waits only briefly.
         await asyncio.sleep(INDEX_QUERY_WAIT_NS / 10**9)
-    (third, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.send(ipc.REJECTED, second, "unavailable", "no leader", 1)
+    (third, _, _) = node.consensus.take(ipc.ReadIndex)
+    node.consensus.send(ipc.Rejected, second, "unavailable", "no leader", 1)
     assert sorted(found[1:]) == [("b", Unavailable), ("c", Unavailable)]
     ask("e")
     node.gateway.close()
@@ -821,11 +822,11 @@ async def test_reads_wait_for_the_request_in_flight(node: ScriptedNode) -> None:
 async def test_a_read_with_metadata_is_served_by_storage(node: ScriptedNode) -> None:
     found = [node.read(b"k") for _ in range(2)]
     await turn()
-    (question, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.send(ipc.READ_STATE, question, 7, 3)
-    number, index, *_, keys = node.storage.take(ipc.READ)
+    (question, _, _) = node.consensus.take(ipc.ReadIndex)
+    node.consensus.send(ipc.ReadState, question, 7, 3)
+    number, index, *_, keys = node.storage.take(ipc.Read)
     assert (index, keys) == (7, [b"k", b"k"])
-    node.storage.send(ipc.VALUES, number, 8, 5, [[b"1", 4, 77, 9], None])
+    node.storage.send(ipc.Values, number, 8, 5, [[b"1", 4, 77, 9], None])
     assert [await one for one in found] == [ReadResult(b"1", 4, 8, 5, 3, 77, 9), ReadResult(None, 0, 8, 5, 3)]
 
 
@@ -837,8 +838,8 @@ async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
     pending = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
     await turn()
     while node.consensus.sent:
-        _, _, question, *_ = node.consensus.sent.pop()
-        node.consensus.send(ipc.REJECTED, question, "unavailable", "no leader", 1)
+        question = node.consensus.sent.pop().batch
+        node.consensus.send(ipc.Rejected, question, "unavailable", "no leader", 1)
     assert [str(await failure_of(one)) for one in pending] == ["no leader"] * 2
     assert node.counters.reads == sum(node.counters.read_times["linearizable"].counts) == 3
 
@@ -866,9 +867,9 @@ def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None
         assert (await read(gateway, [b"a", b"deleted"], STALE)).found == [(b"old", 5), None]
         found = read(gateway, [b"a", b"b"], STALE)
         await turn()
-        number, _, _, _, keys = storage.take(ipc.READ)
+        number, _, _, _, keys = storage.take(ipc.Read)
         assert (keys, storage.sent) == ([b"a", b"b"], [])
-        storage.send(ipc.VALUES, number, 6, 6, [[b"new", 6], [b"new", 6]])
+        storage.send(ipc.Values, number, 6, 6, [[b"new", 6], [b"new", 6]])
         assert (await found).found == [[b"new", 6]] * 2
         assert (gateway.operations, gateway.stats()["cached_reads"]) == (0, 2)
 
@@ -882,11 +883,11 @@ async def test_single_and_multi_key_reads_of_one_level_share_a_request(node: Scr
     for level in levels:
         pending += [node.read(b"a", level), read(node.gateway, [b"b", b"c"], level)]
     await turn()
-    assert [message[0] for message in node.consensus.sent] == [ipc.READ_INDEX] * 2
-    for _, _, question, *_ in node.consensus.sent:
-        node.consensus.send(ipc.READ_STATE, question, 5, 0)
-    for _, _, fetch, *_, keys in node.storage.sent:
-        node.storage.send(ipc.VALUES, fetch, 5, 5, [[key, 5] for key in keys])
+    assert [type(message) for message in node.consensus.sent] == [ipc.ReadIndex] * 2
+    for question in node.consensus.sent:
+        node.consensus.send(ipc.ReadState, question.batch, 5, 0)
+    for fetch in node.storage.sent:
+        node.storage.send(ipc.Values, fetch.batch, 5, 5, [[key, 5] for key in fetch.keys])
     for single, several in zip(pending[::2], pending[1::2], strict=True):
         assert (await single).value == b"a"
         assert (await several).found == [[b"b", 5], [b"c", 5]]
@@ -899,11 +900,11 @@ async def test_a_multi_key_read_returns_the_values_that_fit_or_an_error(node: Sc
         read(node.gateway, keys, level) for level in (STALE, LINEARIZABLE, ConsistencyLevel("session", -1, 7))
     )
     await turn()
-    (question, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.send(ipc.REJECTED, question, "unavailable", "no leader", 1)
+    (question, _, _) = node.consensus.take(ipc.ReadIndex)
+    node.consensus.send(ipc.Rejected, question, "unavailable", "no leader", 1)
     assert str(await failure_of(refused)) == "no leader"
-    fetches = {min_revision: number for _, _, number, _, min_revision, _, _ in node.storage.sent}
-    node.storage.send(ipc.VALUES, fetches[0], 5, 5, [[b"1", 5], None])
+    fetches = {fetch.min_revision: fetch.batch for fetch in node.storage.sent}
+    node.storage.send(ipc.Values, fetches[0], 5, 5, [[b"1", 5], None])
     assert (await some).found == [[b"1", 5], None]
     node.later(SETTINGS.request_timeout_ms)
     assert isinstance(await failure_of(late), Unavailable)
@@ -914,8 +915,8 @@ async def test_a_multi_key_read_on_a_node_without_state_is_refused(node: Scripte
     """Planted bug: all the keys are reported as missing."""
     pending = read(node.gateway, [b"a", b"b"], STALE)
     await turn()
-    number, *_ = node.storage.take(ipc.READ)
-    node.storage.send(ipc.VALUES, number, 0, 0, [None, None])
+    number, *_ = node.storage.take(ipc.Read)
+    node.storage.send(ipc.Values, number, 0, 0, [None, None])
     assert "no data yet" in str(await failure_of(pending))
 
 
@@ -983,10 +984,10 @@ async def test_a_failing_caller_does_not_affect_the_others(node: ScriptedNode) -
     for then in (bad, lambda *_: received.append("written")):
         node.gateway.propose([commands.put([(b"k", b"v")])], then)
     await turn()
-    number, *_ = node.storage.take(ipc.READ)
-    node.storage.send(ipc.VALUES, number, 5, 5, [[b"1", 5], [b"1", 5]])
-    requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
-    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 6, 1] for request in requests])
+    number, *_ = node.storage.take(ipc.Read)
+    node.storage.send(ipc.Values, number, 5, 5, [[b"1", 5], [b"1", 5]])
+    requests = node.requests_of(node.consensus.take(ipc.Propose)[3])
+    node.storage.send(ipc.Results, [[request, ipc.DONE, 6, 1] for request in requests])
     assert received == ["read", "written"]
     await turn()
     assert received == ["read", "written", KeyError, KeyError]

@@ -54,9 +54,9 @@ class Leader:
         pending = read_one(self.gateway, KEY)
         await turn()
         self.confirm(5)
-        number, *_ = self.storage.take(ipc.READ)
+        number, *_ = self.storage.take(ipc.Read)
         self.cache.fill([KEY], [(b"v", 3)])
-        self.storage.send(ipc.VALUES, number, 5, 5, [[b"v", 3]])
+        self.storage.send(ipc.Values, number, 5, 5, [[b"v", 3]])
         assert (await pending).value == b"v"
 
     def publish(self, until_us: int, index: int, keys: Any = None, committed: int | None = None) -> None:
@@ -72,8 +72,8 @@ class Leader:
         return self.lease.is_wanted(self.now_ns // NS_PER_US)
 
     def confirm(self, index: int) -> None:
-        question, *_ = self.consensus.take(ipc.READ_INDEX)
-        self.consensus.send(ipc.READ_STATE, question, index, 0)
+        question, *_ = self.consensus.take(ipc.ReadIndex)
+        self.consensus.send(ipc.ReadState, question, index, 0)
 
 
 @pytest.fixture
@@ -114,9 +114,9 @@ def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> 
         pending = read_one(gateway, KEY)
         await turn()
         assert leader.consensus.sent == []
-        number, index, *_ = leader.storage.take(ipc.READ)
+        number, index, *_ = leader.storage.take(ipc.Read)
         assert index == 6
-        leader.storage.send(ipc.VALUES, number, 6, 6, [[b"new", 6]])
+        leader.storage.send(ipc.Values, number, 6, 6, [[b"new", 6]])
         assert (await pending).value == b"new"
 
     at_leader(scenario)
@@ -129,8 +129,8 @@ def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> N
         leader.publish(LONG_US, 6)
         pending = read_one(leader.gateway, KEY, ConsistencyLevel("bounded", 5_000))
         await turn()
-        question, *_ = leader.consensus.take(ipc.READ_INDEX)
-        leader.consensus.send(ipc.READ_STATE, question, 5, 70)
+        question, *_ = leader.consensus.take(ipc.ReadIndex)
+        leader.consensus.send(ipc.ReadState, question, 5, 70)
         assert await pending == ReadResult(b"v", 3, 5, 5, 70)
         assert leader.storage.sent == []
 
@@ -195,8 +195,8 @@ def test_a_caller_that_fails_on_a_cached_value_does_not_affect_others(at_leader:
         other = read_one(leader.gateway, b"other")
         await turn()
         await turn()
-        number, *_ = leader.storage.take(ipc.READ)
-        leader.storage.send(ipc.VALUES, number, 5, 5, [None])
+        number, *_ = leader.storage.take(ipc.Read)
+        leader.storage.send(ipc.Values, number, 5, 5, [None])
         assert (await other).value is None
         assert len(faults) == 1
 

@@ -116,7 +116,7 @@ async def test_later_pages_are_never_read_from_a_different_state(node: RangeNode
     node.storage.held = True
     pending = asyncio.ensure_future(page(node, ScanSpec(limit=10, level=STALE)))
     await settle()
-    node.storage.send(ipc.PAGE, node.storage.sent[-1][2], 1, 1, 0, [[b"a", b"v", 1]], True, 1, b"a\0")
+    node.storage.send(ipc.Page, node.storage.sent[-1].batch, 1, 1, 0, [[b"a", b"v", 1]], True, 1, b"a\0")
     with pytest.raises(CursorExpired):
         await pending
 
@@ -151,7 +151,7 @@ async def test_an_abandoned_count_keeps_its_slot(node: RangeNode) -> None:
     await asyncio.gather(*pending, return_exceptions=True)
     with pytest.raises(Busy):
         await node.gateway.scans.count(spec)
-    node.storage.send(ipc.PAGE, node.storage.sent[-1][2], 1, 1, 0, [], False, 7, b"")
+    node.storage.send(ipc.Page, node.storage.sent[-1].batch, 1, 1, 0, [], False, 7, b"")
     await settle()
     assert node.gateway.scans.streams == scanner.STREAMS_MAX - 1
     node.later(scanner.COUNT_TIMEOUT_MS + 1)
@@ -166,9 +166,9 @@ async def test_a_page_has_one_deadline_for_all_its_requests(node: RangeNode) -> 
     """
     fill(node, 500)
     assert len((await page(node, ScanSpec(limit=450, level=STALE)))["keys"]) == 450
-    questions = [message for message in node.storage.sent if message[0] == ipc.SCAN]
+    questions = [message for message in node.storage.sent if type(message) is ipc.Scan]
     assert len(questions) == 5
-    assert len({question[5] for question in questions}) == 1
+    assert len({question.deadline_ns for question in questions}) == 1
 
 
 def test_sparse_matches_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,7 +248,7 @@ async def test_too_many_views_is_busy(node: RangeNode) -> None:
     fill(node, 500)
     # These views belong to another api process, so this one does not release them.
     for number in range(limits.VIEWS_MAX):
-        node.storage.answer([ipc.SCAN, ME + 1, number, 0, 0, 1, 0, b"", b"", 10, ipc.KEEP, 0])
+        node.storage.answer(ipc.Scan(ME + 1, number, 0, 0, 1, 0, b"", b"", 10, ipc.KEEP, 0))
     with pytest.raises(Busy):
         await page(node, ScanSpec(limit=10))
 

@@ -48,8 +48,8 @@ def reached(watcher: Watcher, revision: int) -> Callable[[], bool]:
 
 def polls_from(node: RangeNode, revision: int) -> bool:
     """Return whether the last message to storage asks for the changes from `revision` on."""
-    kind, _, _, first, *_ = node.storage.sent[-1]
-    return (kind, first) == (ipc.POLL_CHANGES, revision)
+    last = node.storage.sent[-1]
+    return type(last) is ipc.PollChanges and last.from_revision == revision
 
 
 def check_chain(watcher: Watcher, position: int) -> None:
@@ -239,7 +239,7 @@ async def test_delivered_events_are_not_delivered_again(node: RangeNode) -> None
     for revision in (2, 3, 4):
         await watcher.until(partial(polls_from, node, revision))
         events = [[one, 0, [b"k", b"v"]] for one in (revision - 1, revision)]
-        node.storage.send(ipc.CHANGES, node.storage.sent[-1][2], revision, 1, events)
+        node.storage.send(ipc.Changes, node.storage.sent[-1].batch, revision, 1, events)
     await watcher.until(has(watcher, 4))
     check_chain(watcher, 0)
     assert node.gateway.watches.ring.first == 1
@@ -505,9 +505,9 @@ async def test_an_early_empty_reply_does_not_speed_up_polling(node: RangeNode) -
     storage = node.storage
     turns = 20
     for _ in range(turns):
-        storage.send(ipc.CHANGES, storage.sent[-1][2], 0, 1, [])
+        storage.send(ipc.Changes, storage.sent[-1].batch, 0, 1, [])
         await asyncio.sleep(0.005)
-    assert [kind for kind, *_ in storage.sent].count(ipc.POLL_CHANGES) < turns // 2
+    assert [*map(type, storage.sent)].count(ipc.PollChanges) < turns // 2
     node.write((b"k", b"v"))
     await watcher.until(has(watcher, 1))
     await watcher.close()
@@ -769,7 +769,7 @@ def test_history_pages_are_discarded_if_a_purge_may_have_been_missed() -> None:
 
     class Storage:
         def submit(self, question: Any) -> None:
-            question.on_reply(*answers.pop(0))
+            question.on_reply(ipc.Changes(1, 1, *answers.pop(0)))
 
     async def scenario() -> None:
         history = watch_history.ChangeReader(cast(Any, Storage()))

@@ -40,7 +40,7 @@ class HistoryFrontend(RangeFrontend):
     @property
     def waited_for(self) -> int:
         """The index that the last query had to wait for."""
-        return int(self.storage.sent[-1][3])
+        return self.storage.sent[-1].min_index
 
     def get(self, target: str, **headers: str) -> Reply:
         return self.request("GET", target, headers)

@@ -318,9 +318,9 @@ class TestLevels:
         assert reply.status == 200
         assert reply.headers["vaultdb-consistency"] == level
         assert reply.headers.get("vaultdb-staleness-ms") == staleness
-        assert [message[4] if len(message) > 4 else -1 for message in frontend.node.consensus.sent] == index_requests
+        assert [message.max_staleness_ms for message in frontend.node.consensus.sent] == index_requests
         (question,) = frontend.node.storage.sent
-        assert question[4] == (2 if "min_revision" in query else 0)
+        assert question.min_revision == (2 if "min_revision" in query else 0)
 
     def test_too_stale_is_503(self, frontend: RangeFrontend) -> None:
         frontend.node.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")

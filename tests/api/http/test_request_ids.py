@@ -145,11 +145,11 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
                 conversation.send(named(request, name) if name else request)
                 clock.pass_ms(100)
                 await turn()
-                *_, payload = node.consensus.take(ipc.PROPOSE)
+                *_, payload = node.consensus.take(ipc.Propose)
                 arrived_ns = clock.pass_ms(consensus_ms)
                 clock.pass_ms(200)
                 node.storage.send(
-                    ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)], arrived_ns
+                    ipc.Results, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)], arrived_ns
                 )
             assert conversation.client.statuses == [200] * 3
         first, second = slow_ones(lines)
@@ -171,16 +171,17 @@ def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
         with conversation_with(node.gateway, slow_ms=1) as conversation, capture_logs() as lines:
             conversation.send(GET.replace(b"/key/a", path.encode()))
             await turns()
-            number, *_ = node.consensus.take(ipc.READ_INDEX)
+            number, *_ = node.consensus.take(ipc.ReadIndex)
             clock.pass_ms(30)
-            node.consensus.send(ipc.READ_STATE, number, 5, 0)
+            node.consensus.send(ipc.ReadState, number, 5, 0)
             await turns()
-            kind, _, number, *_ = node.storage.sent.pop()
+            query = node.storage.sent.pop()
+            kind, number = type(query), query.batch
             clock.pass_ms(4)
-            if kind == ipc.READ:
-                node.storage.send(ipc.VALUES, number, 5, 5, [[b"v", 5]])
+            if kind == ipc.Read:
+                node.storage.send(ipc.Values, number, 5, 5, [[b"v", 5]])
             else:
-                node.storage.send(ipc.PAGE, number, 5, 5, 0, [], False, 0, b"")
+                node.storage.send(ipc.Page, number, 5, 5, 0, [], False, 0, b"")
             await turns()
             assert conversation.client.statuses == [200]
         (line,) = slow_ones(lines)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import mmap
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from tests.kv.memory_store import MemoryStore
 from tests.simulation.node import Member
@@ -20,11 +20,9 @@ from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
-from vaultdb.storage.reads.scans import ScanRequest, parse_scan
-from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
+from vaultdb.storage.reads.wait_queue import ReadWaitQueue
 from vaultdb.wire import ipc
 from vaultdb.wire.cache import CacheReader
-from vaultdb.wire.codec import pack, unpack
 
 if TYPE_CHECKING:
     from tests.simulation.read_path.cluster import ReadPathCluster
@@ -38,7 +36,7 @@ _SETTINGS = ApiSettings(request_timeout_ms=30_000)
 class Link:
     """The gateway's connection to the consensus or storage process."""
 
-    def __init__(self, loop: SimulatedLoop, receive: Callable[[list[Any]], None]) -> None:
+    def __init__(self, loop: SimulatedLoop, receive: Callable[[ipc.Message], None]) -> None:
         self._loop = loop
         self._receive = receive
         self._is_up = False
@@ -50,7 +48,7 @@ class Link:
 
     def try_send(self, frame: bytes) -> bool:
         if self._is_up:
-            self._receive(unpack(frame))
+            self._receive(ipc.decode(frame))
         return self._is_up
 
     def send(self, message: bytes) -> bool:
@@ -85,7 +83,7 @@ class MachineStorage:
         self.store = CachedStore(self._database, ValueCache(len(self.memory), self.memory))
         self.machine = StateMachine(self.store)
         self._applier = Applier(self.machine, self._member.id, StorageCounters())
-        self._waiting: ReadWaitQueue[ReadRequest | ScanRequest] = ReadWaitQueue()
+        self._waiting = ReadWaitQueue()
 
     def start(self) -> None:
         """Subscribe to the entries after the applied index."""
@@ -106,11 +104,11 @@ class MachineStorage:
 
     def send(self, message: bytes) -> bool:
         """Receive an ENTRIES message from the driver."""
-        _, incarnation, _, payloads = unpack(message)
-        if incarnation == self.incarnation:
+        entries = ipc.decode(message)
+        if entries.instance_id == self.incarnation:
             if not self._entries:
                 self._apply_later()
-            self._entries += payloads
+            self._entries += entries.payloads
         return True
 
     def _apply_later(self) -> None:
@@ -125,7 +123,7 @@ class MachineStorage:
             self._applier.apply(self.machine.applied_index + 1, [self._entries.popleft()])
         results = self._cluster.load.read_during(self._member, self._applier.write)
         for instance_id, answers in results.items():
-            self.link.send(pack([ipc.RESULTS, instance_id, answers]))
+            self.link.send(ipc.encode(ipc.Results(instance_id, answers)))
         self._answer_ready()
         self._report(ipc.Applied)
         if self._entries:
@@ -136,21 +134,20 @@ class MachineStorage:
         position = [machine.applied_index, self._flushed.at.applied_index]
         self._member._from_storage(kind(self.incarnation, *position, machine.clock_ms, machine.next_due_ms))
 
-    def _on_request(self, message: list[Any]) -> None:
-        _, instance_id, batch, *waits_for, keys = message
-        self._waiting.add(parse_scan(ipc.API, message) or ReadRequest(*waits_for, ipc.API, instance_id, batch, keys))
+    def _on_request(self, message: ipc.Message) -> None:
+        self._waiting.add(message)
         self._answer_ready()
 
     def _answer_ready(self) -> None:
         position = (self.machine.applied_index, self.machine.revision)
         for request in self._waiting.pop_ready(*position, self._member.clock.now_ns()):
             about = (request.instance_id, request.batch, *position)
-            if isinstance(request, ScanRequest):
+            if isinstance(request, ipc.Scan):
                 keys = self._database.keys_in(request.start, request.end, request.keys_max)
                 rows = [(key, *self._database.data[key][:2]) for key in keys]
-                self.link.send(pack([ipc.PAGE, *about, 0, rows, False, len(rows), b""]))
+                self.link.send(ipc.encode(ipc.Page(*about, 0, rows, False, len(rows), b"")))
             else:
-                self.link.send(pack([ipc.VALUES, *about, self.store.read(request.keys)]))
+                self.link.send(ipc.encode(ipc.Values(*about, self.store.read(request.keys))))
                 if self._world.chance(self._cluster.restart_after_reply):
                     self._world.after(0, self.restart)
 
@@ -164,7 +161,7 @@ class GatewayMember(Member):
         super().__init__(node, cluster)
         self.clock = cluster.clock
         self.loop = SimulatedLoop(self.world)
-        self._link = Link(self.loop, lambda message: self.send_to_driver(ipc.decode(pack(message))))
+        self._link = Link(self.loop, self.send_to_driver)
         self.storage = MachineStorage(self, cluster.cache_bytes)
         self.gateway = Gateway(
             self.loop,

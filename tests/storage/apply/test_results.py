@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import astuple
 
 from vaultdb.kv.store import Result
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.apply import results
 from vaultdb.storage.apply.results import BUFFER_MS, ResultSender
 from vaultdb.storage.counters import StorageCounters
-from vaultdb.wire.codec import unpack
+from vaultdb.wire import ipc
 
 _API = 42
 
@@ -23,7 +24,7 @@ class _Api:
 
     def take(self, message: bytes) -> bool:
         if self.is_connected:
-            _, instance_id, rows, _ = unpack(message)
+            instance_id, rows, _ = astuple(ipc.decode(message))
             assert instance_id == _API
             self.requests += [request for request, *_ in rows]
         return self.is_connected

@@ -185,12 +185,12 @@ def test_a_received_state_is_installed_although_nothing_can_be_written(disk: Pat
         wait_until(lambda: node.api.status()["compaction_paused"], "compactions are paused")
         for index in range(9, LEVEL0_FILES_STOP):
             node.consensus.stream(index, [entry(commands.put([(b"k", b"v")]), origin=1)])
-            node.consensus.order(ipc.CHECKPOINT, 1, index, f"c{index}")  # This forces a flush.
+            node.consensus.order(ipc.Checkpoint, 1, index, f"c{index}")  # This forces a flush.
             assert node.consensus.checkpoint_reply()[0]
         assert not node.api.status()["takes_writes"]
         state = [entry(commands.put([(b"k", b"%d" % number)]), origin=1) for number in range(100)]
         received_state(node.node.received_dir / "s1", state, scratch=node.directory / "scratch")
-        node.consensus.order(ipc.INSTALL, "s1", len(state))
+        node.consensus.order(ipc.Install, "s1", len(state))
         assert node.consensus.expect_subscription() == [len(state), len(state)]
         assert node.api.status()["takes_writes"]
     finally:

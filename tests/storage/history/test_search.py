@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from msgspec.structs import astuple
 
 from tests.storage.db.test_event_history import settings
 from vaultdb import limits
@@ -17,9 +18,10 @@ from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import DATA, HISTORY_END, history_key
-from vaultdb.storage.history.reader import QUERIES_MAX, HistoryReader, parse_query
-from vaultdb.storage.history.search import ANSWER_BYTES_MAX, HistoryQuery
+from vaultdb.storage.history.reader import QUERIES_MAX, HistoryReader
+from vaultdb.storage.history.search import ANSWER_BYTES_MAX
 from vaultdb.wire import ipc
+from vaultdb.wire.ipc import HistoryQuery
 
 NEVER_NS = 1 << 62
 KEYS = [b"a", b"ab", b"b/1", b"b/2", b"b0", b"c\xff", b"c\xff\x00"]
@@ -34,6 +36,7 @@ class Reply(NamedTuple):
     rows: list[Any]
     next: Any
     purges: list[Any]
+    is_busy: bool = False
 
 
 class HistoryHarness:
@@ -46,10 +49,13 @@ class HistoryHarness:
         self.states: list[State] = [{}]
         self.turns = 0
 
-    def _reply(self, sender: bytes, message: list[Any]) -> None:
-        kind, instance_id, *rest = message
-        assert (sender, kind, instance_id) == (b"api", ipc.HISTORY_REPLY, 7)
-        self.answers.append(Reply(*rest))
+    def _reply(self, message: ipc.HistoryReply) -> None:
+        instance_id, *position, result, purges, is_busy = astuple(ipc.decode(ipc.encode(message)))
+        assert instance_id == 7
+        timed = "ambiguous" if result.is_time_ambiguous else result.first_timed and [*result.first_timed]
+        others = (result.next_key, result.next_revision, result.known_from, timed)
+        [following] = [other for other in others if other is not None] or [None]
+        self.answers.append(Reply(*position, message.result.rows, following, [*map(list, purges)], is_busy))
 
     def write(self, *changes: dict[bytes, bytes | None]) -> int:
         """Write one revision for each dictionary of changes in a single batch, and return the last revision."""
@@ -71,7 +77,7 @@ class HistoryHarness:
     def begin(
         self, what: int, start: bytes, end: bytes, revision: int, until: int = ipc.NOW, rows_max: int = 1_000
     ) -> None:
-        self.past.begin(HistoryQuery(0, 0, NEVER_NS, b"api", 7, 1, what, start, end, revision, until, rows_max))
+        self.past.begin(HistoryQuery(7, 1, 0, 0, NEVER_NS, what, start, end, revision, until, rows_max))
 
     def request(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Reply:
         self.begin(what, start, end, revision, *options)
@@ -316,7 +322,7 @@ def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(harness: H
     harness.write({b"a": b"wednesday"})
     assert moment(harness, 11_001) == 1
     for query_ms in (11_003, 11_002 + six_hours_ms - 1):
-        assert moment(harness, query_ms) == [ipc.AMBIGUOUS_TIME, 0]
+        assert moment(harness, query_ms) == "ambiguous"
     assert moment(harness, 11_002 + six_hours_ms) == 3
 
 
@@ -389,7 +395,7 @@ def test_a_query_runs_in_slices_and_keeps_its_state(tmp_path: Path) -> None:
 
 def test_a_query_past_its_deadline_is_dropped(harness: HistoryHarness) -> None:
     harness.write({b"a": b"1"})
-    harness.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
+    harness.past.begin(HistoryQuery(7, 1, 0, 0, 5, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
     harness.past.advance(5)
     assert not harness.past.busy
     assert harness.answers == []
@@ -399,13 +405,6 @@ def test_a_query_over_the_concurrency_limit_is_refused(harness: HistoryHarness) 
     harness.write({b"a": b"1"})
     for _ in range(QUERIES_MAX + 1):
         harness.begin(ipc.VALUE, b"b", b"b\x00", 0)
-    assert [result.oldest for result in harness.answers] == [ipc.BUSY_VIEWS]
+    assert [result.is_busy for result in harness.answers] == [True]
     harness.past.close()
     assert not harness.past.busy
-
-
-def test_malformed_query_messages_are_rejected() -> None:
-    message = [ipc.HISTORY_QUERY, 7, 1, 0, 0, NEVER_NS, ipc.VALUE, b"a", b"b", 3, ipc.NOW, 5]
-    assert parse_query(b"api", message) is not None
-    assert parse_query(b"api", [*message[:6], 99, *message[7:]]) is None
-    assert parse_query(b"api", message[:-1]) is None

@@ -8,7 +8,8 @@ from pathlib import Path
 from tests.storage.databases import open_engine
 from vaultdb.kv.machine import AppliedPosition, Changes
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.integrity.digest import DigestQueue, DigestRequest, StateDigest
+from vaultdb.storage.integrity.digest import DigestQueue, StateDigest
+from vaultdb.wire import ipc
 
 
 def digest_of(engine: Engine) -> str:
@@ -86,9 +87,9 @@ def test_requests_before_a_scan_share_its_result_and_later_ones_get_the_next(tmp
     engine = open_engine(tmp_path / "db")
     engine.write({b"%05d" % number: (b"v", 1) for number in range(5_000)}, AppliedPosition(1, 1, 0))
     replies = []
-    queue = DigestQueue(engine, lambda _, message: replies.append(message))
+    queue = DigestQueue(engine, replies.append)
     assert not queue.busy
-    first, second, late = (DigestRequest(b"api", 1, batch) for batch in range(3))
+    first, second, late = (ipc.Digest(1, batch) for batch in range(3))
     queue.add(first)
     queue.add(second)
     queue.advance(0)
@@ -96,13 +97,13 @@ def test_requests_before_a_scan_share_its_result_and_later_ones_get_the_next(tmp
     queue.add(late)
     while queue.busy:
         queue.advance(0)
-    assert [(batch, keys) for _, _, batch, _, _, keys, _ in replies] == [(0, 5_000), (1, 5_000), (2, 5_001)]
+    assert [(reply.batch, reply.keys) for reply in replies] == [(0, 5_000), (1, 5_000), (2, 5_001)]
     engine.close()
 
 
 def test_too_many_digest_requests_are_refused(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     queue = DigestQueue(engine, lambda *_: None)
-    assert [queue.add(DigestRequest(b"api", 1, batch)) for batch in range(17)] == [True] * 16 + [False]
+    assert [queue.add(ipc.Digest(1, batch)) for batch in range(17)] == [True] * 16 + [False]
     queue.close()
     engine.close()

@@ -33,13 +33,13 @@ class Storage:
         self.store = CachedStore(engine, ValueCache(limits.MIB))
         self.machine = StateMachine(self.store)
         self.scheduler = Scheduler()
-        self.replies: list[list[Any]] = []
+        self.replies: list[ipc.Message] = []
         self.reads = ReadDispatcher(
             machine=self.machine,
             store=self.store,
             engine=engine,
             counters=StorageCounters(),
-            reply=lambda _, message: self.replies.append(message),
+            reply=self.replies.append,
             scheduler=self.scheduler,
             first_view=1,
             pinned_bytes_max=limits.GIB,
@@ -51,8 +51,8 @@ class Storage:
         self.machine.apply([[1, unpack(pack(commands.put([(key, value) for key in KEYS])))]])
         self.machine.write()
 
-    def send(self, kind: int, *fields: Any, deadline_ns: int = NEVER_NS) -> None:
-        assert self.reads.handle(b"api", [kind, 1, 1, *((0, 0, deadline_ns, *fields) if fields else ())], 0)
+    def send(self, kind: type[ipc.Message], *fields: Any, deadline_ns: int = NEVER_NS) -> None:
+        assert self.reads.handle(kind(1, 1, *((0, 0, deadline_ns, *fields) if fields else ())), 0)
 
     def iterate(self, count: int = 1, now_ns: int = 0) -> None:
         for _ in range(count):
@@ -70,14 +70,14 @@ def storage(tmp_path: Path) -> Iterator[Storage]:
 
 
 def test_a_small_read_overtakes_long_requests_and_all_of_them_end(storage: Storage) -> None:
-    storage.send(ipc.READ, KEYS)
-    storage.send(ipc.SCAN, 0, b"", b"", len(KEYS), 0, 0)
-    storage.send(ipc.HISTORY_QUERY, ipc.KEYS, b"", b"", 1, ipc.NOW, len(KEYS))
-    storage.send(ipc.USAGE, b"", b"", b"/", False, 10)
-    storage.send(ipc.DIGEST)
+    storage.send(ipc.Read, KEYS)
+    storage.send(ipc.Scan, 0, b"", b"", len(KEYS), 0, 0)
+    storage.send(ipc.HistoryQuery, ipc.KEYS, b"", b"", 1, ipc.NOW, len(KEYS))
+    storage.send(ipc.Usage, b"", b"", b"/", False, 10)
+    storage.send(ipc.Digest)
     storage.iterate(10)
-    storage.send(ipc.READ, KEYS[:1])
-    assert [reply[-1] for reply in storage.replies] == [[(b"secret", 1)]]
+    storage.send(ipc.Read, KEYS[:1])
+    assert [reply.values for reply in storage.replies] == [[(b"secret", 1)]]
     storage.iterate(50)
     assert len(storage.replies) == 6
     assert not storage.scheduler.busy
@@ -91,25 +91,25 @@ def test_a_large_read_shows_one_state_and_fits_into_a_message(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, value: bytes, fitting: int, slices_before: int
 ) -> None:
     monkeypatch.setattr(values, "_VALUES_BYTES_MAX", 33_000)
-    storage.send(ipc.READ, KEYS)
+    storage.send(ipc.Read, KEYS)
     storage.iterate(slices_before)
     storage.write(value)
     storage.iterate(20)
-    assert storage.replies == [[ipc.VALUES, 1, 1, 2, 2, [(value, 2)] * fitting]]
+    assert storage.replies == [ipc.Values(1, 1, 2, 2, [(value, 2)] * fitting)]
     assert not storage.store.tracked
 
 
 def test_a_large_read_is_dropped_at_its_deadline(storage: Storage) -> None:
-    storage.send(ipc.READ, KEYS, deadline_ns=5)
-    storage.send(ipc.READ, KEYS[1_000:])
+    storage.send(ipc.Read, KEYS, deadline_ns=5)
+    storage.send(ipc.Read, KEYS[1_000:])
     storage.iterate()
     storage.iterate(20, now_ns=5)
-    assert ([len(reply[-1]) for reply in storage.replies], storage.reads.reads_expired) == ([1_000], 1)
+    assert ([len(reply.values) for reply in storage.replies], storage.reads.reads_expired) == ([1_000], 1)
 
 
 def test_a_query_starts_again_after_a_purge_that_ended_before_its_turn(storage: Storage) -> None:
     storage.write(b"public")
-    storage.send(ipc.HISTORY_QUERY, ipc.VERSIONS, KEYS[0], KEYS[1], ipc.NOW, ipc.NOW, 10)
+    storage.send(ipc.HistoryQuery, ipc.VERSIONS, KEYS[0], KEYS[1], ipc.NOW, ipc.NOW, 10)
     position = storage.engine.position()._replace(applied_index=3, revision=3)
     storage.store.write({limits.PURGE_KEY: (KEYS[0], 3)}, position, events=[(3, 0, [limits.PURGE_KEY, KEYS[0]])])
     storage.scheduler.add("purge", PurgeJob(storage.engine).advance)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from msgspec.structs import astuple
 
 from tests.storage.databases import entry, open_engine
 from vaultdb.kv import commands
@@ -14,7 +15,7 @@ from vaultdb.kv.machine import AppliedPosition, StateMachine
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.event_history import ROW_BYTES_MAX
-from vaultdb.storage.reads.polls import POLLS_MAX, HistoryPoll, HistoryPolls
+from vaultdb.storage.reads.polls import POLLS_MAX, HistoryPolls
 from vaultdb.wire import ipc
 
 NEVER_NS = 1 << 62
@@ -34,7 +35,7 @@ class Changes(NamedTuple):
 class PollHarness:
     def __init__(self, path: Path) -> None:
         self.engine = open_engine(path)
-        self.answers: list[tuple[bytes, int, Changes]] = []
+        self.answers: list[tuple[int, Changes]] = []
         self.open()
 
     def open(self) -> None:
@@ -42,10 +43,9 @@ class PollHarness:
         self.applier = Applier(self.machine, 0, StorageCounters())
         self.polls = HistoryPolls(self.engine, self.machine, self._reply)
 
-    def _reply(self, sender: bytes, message: list[Any]) -> None:
-        kind, instance_id, *rest = message
-        assert kind == ipc.CHANGES
-        self.answers.append((sender, instance_id, Changes(*rest)))
+    def _reply(self, message: ipc.Changes) -> None:
+        instance_id, *rest = astuple(message)
+        self.answers.append((instance_id, Changes(*rest)))
 
     def request(
         self,
@@ -55,10 +55,9 @@ class PollHarness:
         bytes_max: int = 1 << 20,
         deadline_ns: int = NEVER_NS,
         now_ns: int = 0,
-        sender: bytes = b"api",
         instance_id: int = 7,
     ) -> None:
-        self.polls.submit(HistoryPoll(sender, instance_id, batch, from_revision, bytes_max, deadline_ns), now_ns)
+        self.polls.submit(ipc.PollChanges(instance_id, batch, from_revision, bytes_max, deadline_ns), now_ns)
 
     def apply(self, *of: commands.Command, now_ns: int = 0) -> None:
         self.applier.apply(self.machine.applied_index + 1, [entry(*of, stamp_ms=50)])
@@ -67,7 +66,7 @@ class PollHarness:
 
     def answered(self) -> list[Changes]:
         answers, self.answers = self.answers, []
-        return [changes for _, _, changes in answers]
+        return [changes for _, changes in answers]
 
 
 def put(key: bytes, value: bytes) -> commands.Command:
@@ -164,4 +163,4 @@ def test_a_predecessor_is_not_answered_any_more(harness: PollHarness) -> None:
     harness.request(1, batch=2, instance_id=7)
     harness.request(1, batch=3, instance_id=7)
     harness.apply(put(b"a", b"1"))
-    assert [(instance_id, changes.batch) for _, instance_id, changes in harness.answers] == [(7, 2), (7, 3)]
+    assert [(instance_id, changes.batch) for instance_id, changes in harness.answers] == [(7, 2), (7, 3)]

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from tests.storage.databases import flip_byte, open_engine, sst_files
 from vaultdb import limits
@@ -20,7 +21,7 @@ from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.reads import scans as scans_module
-from vaultdb.storage.reads.scans import PAGE_BYTES, ScanRequest, ScanScheduler, parse_scan
+from vaultdb.storage.reads.scans import PAGE_BYTES, ScanScheduler
 from vaultdb.wire import ipc
 
 NEVER_NS = 1 << 62
@@ -55,9 +56,9 @@ class ScanHarness:
         self.has_room = True
         self.scans = ScanScheduler(engine, self.counters, self._reply, FIRST_VIEW, 1 << 40, lambda: self.has_room)
 
-    def _reply(self, sender: bytes, message: list[Any]) -> None:
-        kind, instance_id, *rest = message
-        assert (sender, kind, instance_id) == (b"api", ipc.PAGE, 7)
+    def _reply(self, message: ipc.Page) -> None:
+        instance_id, *rest = astuple(message)
+        assert instance_id == 7
         self.answers.append(Page(*rest))
 
     def begin(
@@ -72,7 +73,7 @@ class ScanHarness:
         deadline_ns: int = NEVER_NS,
     ) -> None:
         self.batches += 1
-        scan = ScanRequest(0, 0, deadline_ns, b"api", 7, self.batches, view, start, end, keys_max, flags, at_least)
+        scan = ipc.Scan(7, self.batches, 0, 0, deadline_ns, view, start, end, keys_max, flags, at_least)
         self.scans.begin(scan, self.now_ns)
 
     def turns(self) -> int:
@@ -501,10 +502,5 @@ def test_a_damaged_block_is_not_mistaken_for_the_end_on_the_fast_path(
     engine.close()
 
 
-def test_malformed_scan_messages_are_rejected() -> None:
-    good: list[Any] = [ipc.SCAN, 7, 1, 0, 0, NEVER_NS, 0, b"", b"", 10, 0, 0]
-    assert parse_scan(b"api", good) == ScanRequest(0, 0, NEVER_NS, b"api", 7, 1, 0, b"", b"", 10, 0, 0)
-    for place in range(1, len(good)):
-        assert parse_scan(b"api", [*good[:place], None, *good[place + 1 :]]) is None
-    assert parse_scan(b"api", good[:-1]) is None
+def test_the_largest_page_fits_into_a_message() -> None:
     assert limits.MESSAGE_BYTES_MAX > PAGE_BYTES + limits.VALUE_BYTES_MAX

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.runtime.clock import NS_PER_S
-from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
+from vaultdb.storage.reads.wait_queue import ReadWaitQueue
+from vaultdb.wire import ipc
 
 
-def read(min_index: int, batch: int = 0, deadline_ns: int = NS_PER_S, min_revision: int = 0) -> ReadRequest:
-    return ReadRequest(min_index, min_revision, deadline_ns, b"api", 1, batch, [b"k"])
+def read(min_index: int, batch: int = 0, deadline_ns: int = NS_PER_S, min_revision: int = 0) -> ipc.Read:
+    return ipc.Read(1, batch, min_index, min_revision, deadline_ns, [b"k"])
 
 
-def waiting_reads(capacity: int = limits.READS_WAITING_MAX) -> ReadWaitQueue[ReadRequest]:
+def waiting_reads(capacity: int = limits.READS_WAITING_MAX) -> ReadWaitQueue:
     return ReadWaitQueue(capacity)
 
 

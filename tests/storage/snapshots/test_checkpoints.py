@@ -6,9 +6,9 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
+from msgspec.structs import astuple
 
 from tests.processes import PATIENCE_S, wait_until
 from tests.storage.databases import SMALL, FullDisk, entry, open_engine, plenty_of_room
@@ -41,7 +41,7 @@ class CheckpointHarness:
         self.engine = open_engine(directory / "db")
         self.flusher = Flusher(self.engine, SMALL, disk_space)
         self.checkpoints = CheckpointMaker(directory / "checkpoints", "local", 3, self.engine, self.flusher, disk_space)
-        self.answers: list[list[Any]] = []
+        self.answers: list[ipc.CheckpointReply] = []
 
     def request(self, name: str, batch: int = 1) -> None:
         self.checkpoints.submit(CheckpointRequest(7, batch, name, self.answers.append))
@@ -50,7 +50,9 @@ class CheckpointHarness:
         self.flusher.poll(monotonic_ns())
         self.checkpoints.advance()
 
-    def turn_until_answered(self, answers: int = 1, meanwhile: Callable[[], None] = lambda: None) -> list[Any]:
+    def turn_until_answered(
+        self, answers: int = 1, meanwhile: Callable[[], None] = lambda: None
+    ) -> ipc.CheckpointReply:
         def is_answered() -> bool:
             meanwhile()
             self.turn()
@@ -78,7 +80,7 @@ def names(directory: Path) -> list[str]:
 
 def test_an_empty_database_has_a_checkpoint_too(harness: CheckpointHarness) -> None:
     harness.request("first")
-    assert harness.turn_until_answered() == [ipc.CHECKPOINT_REPLY, 7, 1, True, "first", 0, 0]
+    assert harness.turn_until_answered() == ipc.CheckpointReply(7, 1, True, "first", 0, 0)
     directory = harness.directory / "checkpoints" / "first"
     checkpoint.verify(directory, checkpoint.load(directory))
     assert directory.parent.stat().st_mode & 0o777 == 0o700, "everybody can read all data"
@@ -102,14 +104,14 @@ def test_the_reported_position_is_exactly_that_of_the_checkpoint(harness: Checkp
     for number in range(5):
         harness.request(f"c{number}", batch=number)
         answer = harness.turn_until_answered(number + 1, write)
-        assert answer[:5] == [ipc.CHECKPOINT_REPLY, 7, number, True, f"c{number}"]
+        assert (answer.batch, answer.made, answer.name) == (number, True, f"c{number}")
         directory = harness.directory / "checkpoints" / f"c{number}"
         manifest = checkpoint.load(directory)
         checkpoint.verify(directory, manifest)
         assert (manifest.cluster, manifest.node) == ("local", 3)
         copy = open_engine(directory)
         assert copy.position() == AppliedPosition(manifest.index, manifest.revision, manifest.clock_ms)
-        assert [manifest.index, manifest.revision] == answer[5:]
+        assert [manifest.index, manifest.revision] == [answer.index, answer.revision]
         copy.close()
     assert index > 10, "writes went on meanwhile"
 
@@ -157,17 +159,19 @@ def test_a_checkpoint_does_not_start_while_it_would_wait_for_compactions(
     harness.turn()
     assert names(harness.directory / "checkpoints") == []
     files -= 1
-    assert harness.turn_until_answered()[3]
+    assert harness.turn_until_answered().made
 
 
 def test_several_are_made_one_after_the_other_and_too_many_are_refused(harness: CheckpointHarness) -> None:
     for number in range(checkpoints._REQUESTS_MAX + 1):
         harness.request(f"c{number}", batch=number)
     assert harness.answers == [
-        [ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are already waiting; try again later", 0, 0]
+        ipc.CheckpointReply(7, 8, False, "8 checkpoints are already waiting; try again later", 0, 0)
     ]
     harness.turn_until_answered(checkpoints._REQUESTS_MAX + 1)
-    assert [answer[2:5] for answer in harness.answers[1:]] == [[number, True, f"c{number}"] for number in range(8)]
+    assert [[answer.batch, answer.made, answer.name] for answer in harness.answers[1:]] == [
+        [number, True, f"c{number}"] for number in range(8)
+    ]
     assert names(harness.directory / "checkpoints") == [f"c{number}" for number in range(8)]
     assert harness.checkpoints.statistics()["made_total"] == 8
 
@@ -175,8 +179,8 @@ def test_several_are_made_one_after_the_other_and_too_many_are_refused(harness: 
 @pytest.mark.parametrize("name", ["", "..", "../up", "a/b", "a.b", "making.x", "x" * 200])
 def test_only_plain_names_are_taken(harness: CheckpointHarness, name: str) -> None:
     harness.request(name)
-    assert harness.answers[0][3] is False
-    assert "not a valid checkpoint name" in harness.answers[0][4]
+    assert harness.answers[0].made is False
+    assert "not a valid checkpoint name" in harness.answers[0].name
     assert not harness.checkpoints.busy
 
 
@@ -184,7 +188,7 @@ def test_a_name_is_used_once(harness: CheckpointHarness) -> None:
     harness.request("one")
     harness.turn_until_answered()
     harness.request("one", batch=2)
-    assert harness.turn_until_answered(2)[3:5] == [False, "a checkpoint named one already exists"]
+    assert astuple(harness.turn_until_answered(2))[2:] == (False, "a checkpoint named one already exists", 0, 0)
     checkpoint.load(harness.directory / "checkpoints" / "one")
 
 
@@ -210,12 +214,12 @@ def test_a_failure_is_answered_and_leaves_nothing(
         patch.setattr(Engine, "checkpoint", fail)
         harness.request("one")
         answer = harness.turn_until_answered()
-    assert answer[3] is False
-    assert "No space left on device" in answer[4]
-    assert answer[5:] == [0, 0]
+    assert answer.made is False
+    assert "No space left on device" in answer.name
+    assert [answer.index, answer.revision] == [0, 0]
     assert names(harness.directory / "checkpoints") == []
     harness.request("one", batch=2)
-    assert harness.turn_until_answered(2)[3] is True
+    assert harness.turn_until_answered(2).made is True
 
 
 def test_a_failure_to_seal_is_answered_and_leaves_nothing(
@@ -228,7 +232,7 @@ def test_a_failure_to_seal_is_answered_and_leaves_nothing(
         patch.setattr(checkpoint, "write", fail)
         harness.request("one")
         answer = harness.turn_until_answered()
-    assert answer[3:] == [False, "manifest.json.new: No space left on device", 0, 0]
+    assert astuple(answer)[2:] == (False, "manifest.json.new: No space left on device", 0, 0)
     assert names(harness.directory / "checkpoints") == []
 
 
@@ -275,7 +279,7 @@ def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
     harness.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
     harness.request("one")
     reason = "free disk space is below disk.reserve_bytes; free some space"
-    assert harness.turn_until_answered()[3:] == [False, reason, 0, 0]
+    assert astuple(harness.turn_until_answered())[2:] == (False, reason, 0, 0)
     assert harness.flusher.flushed_index == 0
     harness.close()
 
@@ -300,9 +304,9 @@ def test_api_and_consensus_can_each_request_a_checkpoint_and_get_a_reply(node: S
     node.start()
     node.consensus.stream(1, ENTRIES[:100])
     node.consensus.expect_applied(100)
-    batch = node.api.request(ipc.CHECKPOINT, "backup-1")
-    assert node.api.expect(ipc.CHECKPOINT_REPLY) == [batch, True, "backup-1", 100, 100]
-    node.consensus.order(ipc.CHECKPOINT, 99, 5, "peer-2")
+    batch = node.api.request(ipc.Checkpoint, "backup-1")
+    assert node.api.expect(ipc.CheckpointReply) == [batch, True, "backup-1", 100, 100]
+    node.consensus.order(ipc.Checkpoint, 99, 5, "peer-2")
     assert node.consensus.checkpoint_reply() == [True, "peer-2", 100, 100]
     node.consensus.stream(101, ENTRIES[100:])
     node.consensus.expect_applied(200)
@@ -327,7 +331,7 @@ def test_killed_at_any_step_there_is_a_whole_checkpoint_or_none(node: StorageNod
     node.start(dies_at=step)
     node.consensus.stream(1, ENTRIES)
     node.consensus.expect_applied(200)
-    node.consensus.order(ipc.CHECKPOINT, 99, 5, "peer-2")
+    node.consensus.order(ipc.Checkpoint, 99, 5, "peer-2")
     assert node.ended()[0] == -signal.SIGKILL
     node.consensus.forget()
     node.start()

@@ -82,7 +82,7 @@ def test_a_replica_that_was_given_a_state_equals_one_that_was_not(
     receive_state(node)
     assert node.child is not None
     pid = node.child.pid
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.consensus.expect_subscription() == [RECEIVED_INDEX, RECEIVED_INDEX]
     assert (node.child.pid, node.child.poll()) == (pid, None)
     after = node.api.values(node.api.read(b"key080"))
@@ -100,7 +100,7 @@ def test_a_replica_that_was_given_a_state_equals_one_that_was_not(
 def test_a_state_that_is_not_ahead_changes_nothing(node: StorageNode, index: int) -> None:
     node.start()
     apply(node, 1, RECEIVED_INDEX)
-    node.consensus.order(ipc.INSTALL, "is-not-even-there", index)
+    node.consensus.order(ipc.Install, "is-not-even-there", index)
     assert node.consensus.expect_subscription() == [RECEIVED_INDEX, 0]
     assert node.api.values(node.api.read(b"nothing")) == [RECEIVED_INDEX, node.api.status()["revision"], [None]]
 
@@ -117,7 +117,7 @@ def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
     node.start(dies_at=step)
     apply(node, 1, 100)
     receive_state(node)
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.ended()[0] == -signal.SIGKILL
     node.consensus.forget()
     applied, flushed = node.start()
@@ -126,7 +126,7 @@ def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
     if applied != RECEIVED_INDEX:
         assert step in ("install.begun", "install.moved_away")
         assert leftovers(node) == ["s1"]
-        node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+        node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
         assert node.consensus.expect_subscription() == [RECEIVED_INDEX, RECEIVED_INDEX]
     assert leftovers(node) == []
     apply(node, RECEIVED_INDEX + 1, len(ENTRIES))
@@ -139,7 +139,7 @@ def test_killed_while_the_old_state_is_put_back(node: StorageNode) -> None:
     node.start(dies_at="install.durable")
     apply(node, 1, 100)
     receive_state(node)
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.ended()[0] == -signal.SIGKILL
     node.consensus.forget()
     node.launch(dies_at="install.deleting")
@@ -154,9 +154,9 @@ def test_two_states_one_after_the_other(node: StorageNode, reference_digest: lis
     node.start()
     receive_state(node)
     received_state(node.node.received_dir / "s2", ENTRIES, scratch=node.directory / "scratch-s2")
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
-    node.consensus.order(ipc.INSTALL, "s2", len(ENTRIES))
+    node.consensus.order(ipc.Install, "s2", len(ENTRIES))
     assert node.consensus.expect_subscription()[0] == len(ENTRIES)
     assert node.api.digest() == reference_digest
     assert leftovers(node) == []
@@ -172,7 +172,7 @@ def test_waiting_requests_are_resent_after_an_installation(node: StorageNode) ->
     assert node.api.status()["counters"]["reads_waiting"] == 1
     monitor = node.api.socket.get_monitor_socket()
     receive_state(node)
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
     assert monitor.poll(PATIENCE_MS), "the connection breaks"
     assert node.api.values(node.api.read(b"key080", min_index=RECEIVED_INDEX))[0] == RECEIVED_INDEX
@@ -197,7 +197,7 @@ def test_an_invalid_received_state_is_refused_and_the_database_is_kept(node: Sto
         index += 1
     else:
         name = "../received/s1"
-    node.consensus.order(ipc.INSTALL, name, index)
+    node.consensus.order(ipc.Install, name, index)
     code, written = node.ended()
     assert code == ExitCode.CORRUPT_DATA, written
     node.consensus.forget()
@@ -213,13 +213,13 @@ def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode
     """
     node.start()
     apply(node, 1, 10)
-    node.consensus.order(ipc.INSTALL, "s0", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s0", RECEIVED_INDEX)
     assert node.consensus.expect_subscription()[0] == 10
     receive_state(node)
-    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    node.consensus.order(ipc.Install, "s1", RECEIVED_INDEX)
     assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
     for _ in range(30):
-        node.consensus.order(ipc.INSTALL, "s2", RECEIVED_INDEX + 1)
+        node.consensus.order(ipc.Install, "s2", RECEIVED_INDEX + 1)
     code, written = node.ended()
     assert code == ExitCode.CORRUPT_DATA, written
     assert "it is missing" in written

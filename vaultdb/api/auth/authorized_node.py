@@ -30,7 +30,7 @@ from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
-from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
+from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.config import LogLevel
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
@@ -219,7 +219,7 @@ class AuthorizedNode(AwaitableKeys):
     def range_of(self, spec: ScanSpec) -> Range:
         return self._node.scans.range_of(spec)
 
-    async def keys(self, spec: ScanSpec) -> PageReply:
+    async def keys(self, spec: ScanSpec) -> ipc.Page:
         self._rights.check_range(*spec.range)
         self._admit_reads()
         return await self._node.scans.keys(spec)
@@ -231,7 +231,7 @@ class AuthorizedNode(AwaitableKeys):
             self._charge_rows(len(rows))
             yield rows
 
-    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
+    async def count(self, spec: ScanSpec) -> tuple[ipc.Page, ReadIndex]:
         self._rights.check_range(*spec.range)
         self._admit_reads()
         return await self._node.scans.count(spec)

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from vaultdb import __version__, limits
+from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.results import CheckpointInfo, Fields
 from vaultdb.errors import Busy, CorruptData, IoFailed, Unavailable
@@ -36,7 +37,6 @@ from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest, ManifestFile
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack
 
 T = TypeVar("T")
 
@@ -57,26 +57,21 @@ _BLOCK_BYTES = tarfile.BLOCKSIZE
 _END_BLOCKS = 2
 
 
-class CheckpointQuery(IpcQuery[CheckpointInfo]):
-    """Asks storage for a checkpoint. If the storage process restarts, the query is repeated with a new name."""
-
-    def __init__(self, name: str, deadline_ns: int) -> None:
-        """The checkpoint's directory is called `name` followed by a number. If the query fails with Unavailable, an
-        incomplete directory may be left behind.
-        """
-        super().__init__(deadline_ns, ipc.CHECKPOINT, (name,), _parse_checkpoint, _checkpoint_timed_out)
-
-    def frame(self, instance_id: int, number: int) -> bytes:
-        return pack((self.kind, instance_id, number, f"{self.fields[0]}-{number}"))
-
-
-def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> CheckpointInfo:
-    if not succeeded:
-        raise Unavailable(f"cannot start the backup on this node: {text}")
-    return CheckpointInfo(text, index, revision)
+async def make_checkpoint(storage: IpcChannel, name: str, deadline_ns: int) -> CheckpointInfo:
+    """Ask storage for a checkpoint whose directory is called `name` followed by a number. If storage restarts, the
+    request is repeated with a new number. Raises Unavailable; an incomplete directory may then be left behind.
+    """
+    query = IpcQuery(
+        deadline_ns, lambda instance_id, batch: ipc.Checkpoint(instance_id, batch, f"{name}-{batch}"), _timed_out
+    )
+    storage.submit(query)
+    reply = await query.future
+    if not reply.made:
+        raise Unavailable(f"cannot start the backup on this node: {reply.name}")
+    return CheckpointInfo(reply.name, reply.index, reply.revision)
 
 
-def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
+def _timed_out(sent: bool) -> ipc.CheckpointReply:
     what = "did not respond in time" if sent else "is not running"
     raise Unavailable(f"cannot start the backup, because this node's storage process {what}; try another node")
 

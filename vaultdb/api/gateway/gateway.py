@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from vaultdb import limits
 from vaultdb.api.gateway import archiving, backup, retention, space
@@ -21,7 +21,7 @@ from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
-from vaultdb.api.gateway.ipc.channel import IpcChannel, IpcTransport, PendingMessage
+from vaultdb.api.gateway.ipc.channel import IpcChannel, IpcTransport, MakeRequest, PendingMessage
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.scans.scanner import Scanner
@@ -58,10 +58,7 @@ from vaultdb.versions import FIRST
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.cache import CacheReader
-from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
-
-T = TypeVar("T")
 
 STATUS_TIMEOUT_MS = 500
 DIGEST_TIMEOUT_MS = 600_000
@@ -128,7 +125,7 @@ class Gateway(AwaitableKeys):
         self.read_cached = self._reads.read_cached
         """Implements `KeyAccess.read_cached`. It is the bound method itself, to save a call on the hottest path."""
         self.readiness = self._reads.readiness
-        views = ViewRegistry(self._storage, self._reads, counters)
+        self._views = views = ViewRegistry(self._storage, self._reads, counters)
         self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
         self._space = space.SpaceManager(self._consensus, self._storage, self._reads, settings.request_timeout_ms)
         self.scans = Scanner(views, self._history, settings.request_timeout_ms, self._before_range_read)
@@ -143,13 +140,6 @@ class Gateway(AwaitableKeys):
         self._archiver_limit = ConcurrencyLimit(ARCHIVER_REQUESTS_MAX, "archiver requests")
         self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hash computations")
         self.closed = False
-        self._handlers: dict[int, Callable[..., None]] = {
-            **dict.fromkeys(_REPLY_KINDS, self._on_reply),
-            ipc.RESULTS: self._writes.on_results,
-            ipc.QUEUED: self._on_queued,
-            ipc.REJECTED: self._on_rejected,
-            ipc.PAGE: views.on_page,
-        }
         self._consensus.start(self._on_message)
         self._storage.start(self._on_message)
 
@@ -232,19 +222,20 @@ class Gateway(AwaitableKeys):
 
     async def process_statuses(self) -> ProcessStatuses:
         """Fetch the status of consensus and storage. The status of a process that does not reply in time is None."""
-        consensus_reply = self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
-        storage = self._query_process(self._storage, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
+        consensus_reply = self._query_process(self._consensus, ipc.Status, STATUS_TIMEOUT_MS)
+        storage_reply = self._query_process(self._storage, ipc.Status, STATUS_TIMEOUT_MS)
         with in_stage(CONSENSUS):
             consensus = await consensus_reply
         with in_stage(STORAGE):
-            return ProcessStatuses(consensus, await storage)
+            storage = await storage_reply
+        return ProcessStatuses(consensus and consensus.fields, storage and storage.fields)
 
     async def log_time_ms(self) -> int:
         """Return the time of the replicated clock by which keys expire. The result may be slightly behind that clock.
         Raises Unavailable.
         """
-        status = await self._query_process(self._consensus, ipc.STATUS, self._timeout_ns // NS_PER_MS, Fields)
-        if (time_ms := (status or {}).get("log_time_ms")) is None:
+        status = await self._query_process(self._consensus, ipc.Status, self._timeout_ns // NS_PER_MS)
+        if status is None or (time_ms := status.fields.get("log_time_ms")) is None:
             raise Unavailable("could not get the cluster's time from the consensus process of this node; try again")
         return int(time_ms)
 
@@ -253,10 +244,10 @@ class Gateway(AwaitableKeys):
         timeout.
         """
         with self._digest_limit, in_stage(STORAGE):
-            answer = await self._query_process(self._storage, ipc.DIGEST, DIGEST_TIMEOUT_MS, Digest)
+            answer = await self._query_process(self._storage, ipc.Digest, DIGEST_TIMEOUT_MS)
         if answer is None:
             raise Unavailable("the storage process of this node did not answer in time")
-        return answer
+        return Digest(answer.applied_index, answer.revision, answer.keys, answer.digest)
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
         """Have storage create a checkpoint that includes every write acknowledged before the call. With `is_stale`, the
@@ -267,9 +258,7 @@ class Gateway(AwaitableKeys):
         newest = 0
         if not is_stale:
             newest = (await self._reads.probe(monotonic_ns() + self._timeout_ns)).applied_index
-        query = backup.CheckpointQuery(name, deadline_after_ms(timeout_ms))
-        self._storage.submit(query)
-        checkpoint_reply = await query.future
+        checkpoint_reply = await backup.make_checkpoint(self._storage, name, deadline_after_ms(timeout_ms))
         if checkpoint_reply.index < newest:
             raise Unavailable("the storage process of this node restarted during the request; try again")
         return checkpoint_reply
@@ -356,17 +345,17 @@ class Gateway(AwaitableKeys):
         return await self._reads.probe(monotonic_ns() + self._timeout_ns, key)
 
     async def ask_consensus(self, operation: str, argument: object = None) -> Fields:
-        """Send an ADMIN message (wire/ipc.py) and return the reply. A change is never sent twice."""
+        """Send an `ipc.Admin` request and return the reply. A change is never sent twice."""
         self._check_open()
         deadline_ns = monotonic_ns() + self._timeout_ns
         is_change = operation in (admin.CHANGE, admin.TRANSFER, admin.UPGRADE)
-        fields = (deadline_ns, operation, argument)
-        query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, is_change))
+        request = partial(ipc.Admin, deadline_ns=deadline_ns, operation=operation, argument=argument)
+        query = IpcQuery(deadline_ns, request, partial(_admin_timed_out, is_change))
         if is_change:
             query.resend_after_ns = None
         with in_stage(CONSENSUS):
             self._consensus.submit(query)
-            return await query.future
+            return (await query.future).fields
 
     @property
     def operations(self) -> int:
@@ -458,13 +447,11 @@ class Gateway(AwaitableKeys):
         self._writes.flush(deadline_ns)
         self._reads.flush(deadline_ns)
 
-    def _query_process(
-        self, channel: IpcChannel, kind: int, timeout_ms: int, parse_reply: Callable[..., T]
-    ) -> asyncio.Future[T | None]:
+    def _query_process(self, channel: IpcChannel, request: MakeRequest, timeout_ms: int) -> asyncio.Future[Any]:
         """Send a query without arguments to the consensus or storage process. The future's result is None if the query
         times out.
         """
-        query: IpcQuery[T | None] = IpcQuery(deadline_after_ms(timeout_ms), kind, (), parse_reply, lambda _: None)
+        query: IpcQuery[Any] = IpcQuery(deadline_after_ms(timeout_ms), request, lambda _: None)
         if self.closed:
             query.expire(sent=False)
         else:
@@ -476,59 +463,31 @@ class Gateway(AwaitableKeys):
         can only be a bug.
         """
         try:
-            kind, instance_id, *fields = unpack(frame)
-            handler = self._handlers[kind]
-        except (BadRequest, TypeError, ValueError, KeyError) as error:
-            raise BrokenInvariant(
-                f"internal error: another process of this node sent an invalid message ({len(frame)} bytes)"
-            ) from error
-        if instance_id == self.instance_id:
-            handler(*fields)
-        else:
+            message: Any = ipc.decode(frame)
+        except BadRequest as error:
+            raise BrokenInvariant(str(error)) from error
+        kind = type(message)
+        if message.instance_id != self.instance_id:
             self._counters.stray += 1
+        elif kind is ipc.Results:
+            self._writes.on_results(message)
+        elif kind is ipc.Page:
+            self._views.on_page(message)
+        elif (pending := self._pending_for(message)) is None:
+            self._counters.stray += 1
+        elif kind is ipc.Rejected:
+            pending.on_rejected(partial(_decode_rejection, message.code, message.message, message.retry_after_s))
+        else:
+            pending.on_reply(message)
 
-    def _take_pending(self, number: int) -> PendingMessage | None:
-        """Remove and return the pending message with this number, or None if there is none."""
-        batch = self._consensus.take(number) or self._storage.take(number)
-        self._counters.stray += batch is None
-        return batch
-
-    def _on_reply(self, number: int, *fields: Any) -> None:
-        if (batch := self._take_pending(number)) is not None:
-            batch.on_reply(*fields)
-
-    def _on_queued(self, number: int, accepted: bool) -> None:
-        """Handle a QUEUED message, which says whether the leader has accepted a batch of `ack=queued` writes without
-        waiting for their commit. The batch is not removed from the pending messages here: if `accepted` is false, its
-        writes are committed normally and their results arrive later.
-        """
-        proposal = self._consensus.peek(number)
-        self._counters.stray += proposal is None
-        if proposal is not None:
-            proposal.on_reply(accepted)
-
-    def _on_rejected(self, number: int, code: str, message: str, retry_after_s: int | None) -> None:
-        if (batch := self._take_pending(number)) is not None:
-            batch.on_rejected(partial(_decode_rejection, code, message, retry_after_s))
+    def _pending_for(self, reply: ipc.Numbered) -> PendingMessage | None:
+        """Remove and return the request that `reply` answers. After Queued it stays, because Results may follow."""
+        if type(reply) is ipc.Queued:
+            return self._consensus.peek(reply.batch)
+        return self._consensus.take(reply.batch) or self._storage.take(reply.batch)
 
 
-_REPLY_KINDS = (
-    ipc.READ_STATE,
-    ipc.VALUES,
-    ipc.STATUS_REPLY,
-    ipc.DIGEST_REPLY,
-    ipc.CHANGES,
-    ipc.HISTORY_REPLY,
-    ipc.CHECKPOINT_REPLY,
-    ipc.ADMIN_DONE,
-    ipc.SPACE_REPLY,
-)
-"""The kinds of reply messages that complete a pending request. Each carries the number of the request that it
-answers.
-"""
-
-
-def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
+def _admin_timed_out(is_change: bool, sent: bool) -> ipc.Document:
     """Raise the error for a membership request that got no reply."""
     if not sent:
         raise Unavailable("the consensus process of this node is not running; try again, or use another node")

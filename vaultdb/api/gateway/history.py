@@ -16,7 +16,8 @@ from vaultdb.api.model.results import ReadIndex, Versioned
 from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, wall_ms
 from vaultdb.wire import ipc
-from vaultdb.wire.history import HistoryReply, KeyState, decode_reply
+from vaultdb.wire.history import KeyState
+from vaultdb.wire.ipc import HistoryReply
 
 QUERIES_MAX = 8
 """The maximum number of history queries in flight. Each may read the whole history."""
@@ -149,11 +150,12 @@ class HistoryClient:
             raise Unavailable(self._reads.timeout_message(sent, min_revision))
 
         start, end = spec.range
-        about = (spec.what, start if spec.start is None else spec.start, end, spec.revision, spec.until, spec.limit)
-        waits_for = (index.index, min_revision, deadline_ns)
-        query = IpcQuery(
-            deadline_ns, ipc.HISTORY_QUERY, (*waits_for, *about), partial(decode_reply, spec.what), on_timeout
-        )
+        request = partial(
+            ipc.HistoryQuery, min_index=index.index, min_revision=min_revision, deadline_ns=deadline_ns,
+            kind=spec.what, start=start if spec.start is None else spec.start, end=end,
+            revision=spec.revision, until=spec.until, rows_max=spec.limit,
+        )  # fmt: skip
+        query = IpcQuery(deadline_ns, request, on_timeout)
         self._storage.submit(query)
         with in_stage(STORAGE):
             found = await query.future

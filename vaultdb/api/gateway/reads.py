@@ -18,13 +18,13 @@ from functools import partial
 from typing import NamedTuple
 
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel
+from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import storage_timeout_message
 from vaultdb.api.gateway.readiness import Readiness
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
 from vaultdb.api.model.callbacks import resolve, run_callbacks
 from vaultdb.api.model.levels import CONSENSUS_LEVELS, LINEARIZABLE, NO_BOUND, ConsistencyLevel
-from vaultdb.api.model.results import OnValues, ReadIndex, ReadValues, Versioned
+from vaultdb.api.model.results import OnValues, ReadIndex, ReadValues
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US, boot_ns, deadline_after_ms, monotonic_ns
@@ -33,7 +33,6 @@ from vaultdb.runtime.histograms import Histogram
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.cache import CacheReader
-from vaultdb.wire.codec import pack
 from vaultdb.wire.lease import SharedLease
 
 FETCH_KEYS_MAX = 500
@@ -89,19 +88,13 @@ class ReadQuery:
     """
 
     deadline_ns: int
-    kind: int
-    fields: tuple[object, ...]
-    """The fields of the message after its kind, instance id and number."""
+    request: MakeRequest
     resend_after_ns: int | None
     on_reply: Callable[..., None]
-    """Called with the fields of the reply."""
     on_rejected: Callable[[_ErrorFactory], None]
     timeout_message: Callable[[bool], str]
     """Returns the error message for a timeout, given whether the query was sent."""
     sent_ns: int = 0
-
-    def frame(self, instance_id: int, number: int) -> bytes:
-        return pack((self.kind, instance_id, number, *self.fields))
 
     def is_awaited(self) -> bool:
         return True
@@ -364,10 +357,9 @@ class ReadBatcher:
         self._consensus.submit(
             ReadQuery(
                 deadline_ns,
-                ipc.READ_INDEX,
-                (deadline_ns - margin_ns, staleness_ms),
+                partial(ipc.ReadIndex, deadline_ns=deadline_ns - margin_ns, max_staleness_ms=staleness_ms),
                 self._index_resend_ns,
-                lambda index, age_ms=0: callback(ReadIndex(index, age_ms)),
+                lambda state: callback(ReadIndex(state.index, state.age_ms)),
                 fail,
                 lambda sent: _UNCONFIRMED if sent else "the consensus process of this node is not running",
             )
@@ -422,8 +414,7 @@ class ReadBatcher:
         self._storage.submit(
             ReadQuery(
                 until_ns,
-                ipc.READ,
-                (index.index, min_revision, until_ns, keys),
+                lambda instance_id, batch: ipc.Read(instance_id, batch, index.index, min_revision, until_ns, keys),
                 WHEN_LOST_ONLY if min_revision else FETCH_RESEND_MS * NS_PER_MS,
                 partial(self._on_values, deadline_ns, reads, index),
                 on_rejected,
@@ -431,31 +422,23 @@ class ReadBatcher:
             )
         )
 
-    def _on_values(
-        self,
-        deadline_ns: int,
-        reads: list[ClientRead],
-        index: ReadIndex,
-        applied_index: int,
-        revision: int,
-        values: Sequence[Versioned | None],
-    ) -> None:
+    def _on_values(self, deadline_ns: int, reads: list[ClientRead], index: ReadIndex, reply: ipc.Values) -> None:
         """Handle the values that storage has read. They may cover only the first keys if the message was full. Reads
         that got no values are retried.
         """
-        if not applied_index and index.age_ms is None:  # consensus was not asked for an index
+        if not reply.applied_index and index.age_ms is None:  # consensus was not asked for an index
             self._fail(reads, self.no_state_error)
             return
         completed: list[tuple[ClientRead, ReadValues]] = []
         retries: list[ClientRead] = []
         begin = 0
         for read in reads:
-            found = values[begin : begin + len(read.keys)]
+            found = reply.values[begin : begin + len(read.keys)]
             begin += len(read.keys)
             if read.keys and not found:
                 retries.append(read)
             else:
-                completed.append((read, ReadValues(found, revision, applied_index, index.age_ms)))
+                completed.append((read, ReadValues(found, reply.revision, reply.applied_index, index.age_ms)))
         if retries:
             self._serve(retries, index, deadline_ns)
         self._complete(completed)

@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import secrets
 from base64 import b64encode
+from functools import partial
 from typing import Any
 
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
-from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
@@ -49,7 +50,7 @@ class SpaceManager:
 
     async def disk(self) -> Fields:
         with self._limit:
-            return await self._query(self._storage, ipc.DISK)
+            return await self._query(self._storage, ipc.Disk)
 
     async def compact(self) -> admin_replies.Compaction:
         with self._limit:
@@ -67,10 +68,12 @@ class SpaceManager:
         deadline_ns = deadline_after_ms(self._timeout_ms)
         with in_stage(CONSENSUS):
             index = await self._reads.index(spec.level, deadline_ns)
-        waits_for = (index.index, spec.level.min_revision, deadline_ns)
-        about = (spec.prefix, spec.start, spec.separator, spec.by_name, spec.limit)
+        request = partial(
+            ipc.Usage, min_index=index.index, min_revision=spec.level.min_revision, deadline_ns=deadline_ns,
+            prefix=spec.prefix, start=spec.start, separator=spec.separator, by_name=spec.by_name, limit=spec.limit,
+        )  # fmt: skip
         with in_stage(STORAGE):
-            found = await self._query(self._storage, ipc.USAGE, *waits_for, *about, deadline_ns=deadline_ns)
+            found = await self._query(self._storage, request, deadline_ns)
         if not found["applied_index"] and index.age_ms is None:
             raise self._reads.no_state_error()
         entries = [
@@ -89,7 +92,7 @@ class SpaceManager:
         """Start a compaction that covers every write and purge that was acknowledged before the call. A compaction that
         is already running is replaced, because it might not cover the latest of those changes.
         """
-        disk = await self._query(self._storage, ipc.DISK)
+        disk = await self._query(self._storage, ipc.Disk)
         if disk["free_bytes"] < disk["reserve_bytes"]:
             raise InsufficientStorage(f"the disk of {disk['node']} is full; free some space first")
         index = (await self._reads.probe(deadline_after_ms(self._timeout_ms))).applied_index
@@ -104,8 +107,8 @@ class SpaceManager:
                 "segment_index",
                 "the log could not be compacted, because it did not start a new segment in time; try again",
             )
-            job = secrets.randbits(63)
-            while (state := await self._query(self._storage, ipc.COMPACT, job, segment_index))["running"]:
+            request = partial(ipc.Compact, job=secrets.randbits(63), min_index=segment_index)
+            while (state := await self._query(self._storage, request))["running"]:
                 self._compaction["progress"] = round(state["progress"], 3)
                 await asyncio.sleep(_POLL_S)
             if state["error"] is not None:
@@ -128,20 +131,20 @@ class SpaceManager:
         LOG_WAIT_MS.
         """
         deadline_ns = deadline_after_ms(LOG_WAIT_MS)
-        while (reached := (await self._query(self._consensus, ipc.ROLL_LOG, index))[field]) < index:
+        while (reached := (await self._query(self._consensus, partial(ipc.RollLog, index=index)))[field]) < index:
             if monotonic_ns() >= deadline_ns:
                 raise Unavailable(message)
             await asyncio.sleep(_POLL_S)
         return int(reached)
 
-    def _query(self, channel: IpcChannel, kind: int, *fields: object, deadline_ns: int = 0) -> asyncio.Future[Fields]:
-        def on_timeout(_sent: bool) -> Fields:
+    async def _query(self, channel: IpcChannel, request: MakeRequest, deadline_ns: int = 0) -> Fields:
+        def on_timeout(_sent: bool) -> ipc.Document:
             process = "storage" if channel is self._storage else "consensus"
             raise Unavailable(f"the {process} process of this node did not answer in time")
 
-        query = IpcQuery(deadline_ns or deadline_after_ms(self._timeout_ms), kind, fields, Fields, on_timeout)
+        query = IpcQuery(deadline_ns or deadline_after_ms(self._timeout_ms), request, on_timeout)
         channel.submit(query)
-        return query.future
+        return (await query.future).fields
 
 
 def _text(name: str, content: bytes) -> dict[str, Any]:

@@ -66,18 +66,18 @@ class ProposeMessage:
     sent_ns: int = 0
     resend_after_ns: int | None = None
 
-    def frame(self, instance_id: int, number: int) -> bytes:
+    def request(self, instance_id: int, number: int) -> ipc.Propose:
         self.number = number
-        return pack((ipc.PROPOSE, instance_id, number, self.deadline_ns, self.queued, self.payload))
+        return ipc.Propose(instance_id, number, self.deadline_ns, self.queued, self.payload)
 
     def is_awaited(self) -> bool:
         return self.open_requests > 0
 
-    def on_reply(self, accepted: bool) -> None:
+    def on_reply(self, reply: ipc.Queued) -> None:
         """Handle the leader's reply to `ack=queued` writes. If `accepted` is false, the leader's queue was full, and
         the writes complete after the commit, like ordinary ones.
         """
-        if accepted:
+        if reply.accepted:
             self.complete(self.requests, lambda: WriteResult(0, 0, queued=True))
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
@@ -183,11 +183,8 @@ class WriteBatcher:
             batch, self._queued_batch = self._queued_batch, []
             self._propose(batch, True, deadline_ns)
 
-    def on_results(self, results: Sequence[Sequence[Any]], storage_started_ns: int = 0) -> None:
-        """Handle RESULTS. Each result is [request, outcome, revision, count], optionally followed by body and replayed.
-        `storage_started_ns` is when storage received the commands.
-        """
-        self._complete([(result[0], _outcome_of(*result)) for result in results], storage_started_ns)
+    def on_results(self, results: ipc.Results) -> None:
+        self._complete([(row[0], _outcome_of(*row)) for row in results.rows], results.arrived_ns)
 
     def _propose(self, batch: list[_PendingWrite], queued: bool, deadline_ns: int) -> None:
         """Send a batch of writes to consensus in one message, or in several if the batch exceeds BATCH_BYTES_MAX. The

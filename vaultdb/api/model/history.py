@@ -9,7 +9,7 @@ from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Versioned
 from vaultdb.wire import ipc
-from vaultdb.wire.history import HistoryReply
+from vaultdb.wire.ipc import HistoryReply
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)

@@ -31,13 +31,14 @@ from vaultdb.api.model.results import (
     WriteOutcome,
     WriteResult,
 )
-from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
+from vaultdb.api.model.scans import OpenScan, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.token_requests import TokenAdmin
 from vaultdb.api.model.watches import ChangesReply, OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.wire import ipc
 
 T = TypeVar("T")
 
@@ -107,11 +108,11 @@ class RangeReader(Protocol):
 
     def range_of(self, spec: ScanSpec) -> Range: ...
 
-    async def keys(self, spec: ScanSpec) -> PageReply: ...
+    async def keys(self, spec: ScanSpec) -> ipc.Page: ...
 
     def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]: ...
 
-    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]: ...
+    async def count(self, spec: ScanSpec) -> tuple[ipc.Page, ReadIndex]: ...
 
     async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]: ...
 

@@ -60,18 +60,6 @@ class ScanState(NamedTuple):
     """The maximum age of the state when the scan began, or None if it is unknown."""
 
 
-class PageReply(NamedTuple):
-    """The fields of a PAGE message from storage (wire/ipc.py)."""
-
-    applied_index: int
-    revision: int
-    view: int
-    rows: list[Row]
-    more: bool
-    keys: int
-    next: bytes
-
-
 class RangePage(NamedTuple, Generic[T]):
     """One page of a scan. Each item in `rows` is one key, converted by the function that the caller supplied."""
 

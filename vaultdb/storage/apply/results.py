@@ -51,7 +51,7 @@ class ResultSender:
         at which their log entries reached the storage process.
         """
         for part in split_into_messages(results):
-            message = pack([ipc.RESULTS, instance_id, part, arrived_ns])
+            message = ipc.encode(ipc.Results(instance_id, part, arrived_ns))
             if self._buffer or not self._send(message):
                 self._buffer.append(_UnsentMessage(now_ns, len(part), message))
                 self._buffer_bytes += len(message)

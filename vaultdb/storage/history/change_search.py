@@ -21,9 +21,10 @@ from vaultdb.storage.db.iterators import DatabaseView, key_after
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import ROW_WEIGHT
 from vaultdb.storage.history.key_history import KeyHistory, retained_changes
-from vaultdb.storage.history.search import HistoryQuery, RecordedTimes, common_prefix
+from vaultdb.storage.history.search import RecordedTimes, common_prefix
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 _PAGE_BYTES = 256 * limits.KIB
 _PAGE_MS = 500

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from vaultdb import limits
 from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.storage.db.iterators import DatabaseView, key_after
@@ -10,11 +12,11 @@ from vaultdb.storage.history.search import (
     ANSWER_BYTES_MAX,
     ChangedKeys,
     DiffSearch,
-    HistoryQuery,
     ReadCurrent,
     ReadRetained,
 )
 from vaultdb.wire.history import KeyState, SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 _EXAMINED_MAX = 10_000
 """The limit on the keys that are examined for one page. It applies separately to the keys that exist now and to the
@@ -55,7 +57,7 @@ class RangeSearch:
         if self._changes is None:
             if self._take():
                 end = self._query.end if self.result.next_key is None else self.result.next_key
-                query = self._query._replace(end=end, rows_max=_EXAMINED_MAX)
+                query = replace(self._query, end=end, rows_max=_EXAMINED_MAX)
                 self._changes = DiffSearch(
                     self._view,
                     query,

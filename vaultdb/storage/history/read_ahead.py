@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from vaultdb import limits
 from vaultdb.storage.db.iterators import DatabaseView
-from vaultdb.storage.history.search import ChangedKeys, DiffSearch, HistoryQuery, HistorySearch, ReadCurrent
+from vaultdb.storage.history.search import ChangedKeys, DiffSearch, HistorySearch, ReadCurrent
 from vaultdb.wire import ipc
 from vaultdb.wire.history import SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 _KEYS_MAX = 128_000
 _BYTES_MAX = 16 * limits.MIB
@@ -71,7 +74,7 @@ class ReadAhead:
                 return _ScanPage(self._scans, scan, None, page)
         if query.rows_max < _PAGE_ROWS_MIN or len(self._scans) >= _SCANS_MAX:
             return page(None)
-        many = query._replace(rows_max=_KEYS_MAX)
+        many = replace(query, rows_max=_KEYS_MAX)
         ahead = DiffSearch(view, many, until, oldest, read_current, include_later=is_diff, bytes_max=_BYTES_MAX)
         self._scans.append(_Scan(identity, query.deadline_ns))
         return _ScanPage(self._scans, self._scans[-1], ahead, page)

@@ -7,9 +7,8 @@ reads its own snapshot of the database, so it still sees rows that are trimmed m
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb.kv.machine import Versioned
 from vaultdb.storage.db import purge
@@ -22,7 +21,6 @@ from vaultdb.storage.history.read_ahead import ReadAhead
 from vaultdb.storage.history.retained_search import RetainedRangeSearch, RetainedValueSearch, RetainedVersionsSearch
 from vaultdb.storage.history.search import (
     DiffSearch,
-    HistoryQuery,
     HistorySearch,
     RecordedTimes,
     ValueSearch,
@@ -30,26 +28,11 @@ from vaultdb.storage.history.search import (
 )
 from vaultdb.storage.history.time_search import TimeSearch
 from vaultdb.wire import ipc
-from vaultdb.wire.history import HistoryReply, PurgeRecord, SearchResult, encode_reply
+from vaultdb.wire.history import PurgeRecord, SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 QUERIES_MAX = 16
 """The most queries that may run at once. Each keeps a snapshot of the database open."""
-
-_KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS, ipc.CHANGE_LIST}
-
-
-def parse_query(sender: bytes, message: Any) -> HistoryQuery | None:
-    """Return the query in a decoded HISTORY_QUERY message, or None if it is malformed."""
-    match message:
-        case [
-            ipc.HISTORY_QUERY, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
-            int(kind), bytes(start), bytes(end), int(revision), int(until), int(rows_max),
-        ] if kind in _KINDS:  # fmt: skip
-            return HistoryQuery(
-                min_index, min_revision, deadline_ns, sender, instance_id, batch,
-                kind, start, end, revision, until, max(1, rows_max),
-            )  # fmt: skip
-    return None
 
 
 class _RunningQuery(NamedTuple):
@@ -62,7 +45,7 @@ class _RunningQuery(NamedTuple):
 class HistoryReader:
     """Runs history queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
 
-    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
+    def __init__(self, engine: Engine, reply: ipc.Send) -> None:
         self._engine = engine
         self._reply = reply
         self._running: deque[_RunningQuery] = deque()
@@ -185,7 +168,9 @@ class HistoryReader:
             for revision, clock_ms, author in records
         ]
         applied_index, revision, _ = view.position
-        self._send(query, HistoryReply(applied_index, revision, oldest, search.result, purges))
+        self._reply(
+            ipc.HistoryReply(query.instance_id, query.batch, applied_index, revision, oldest, search.result, purges)
+        )
 
     def _postpone(self, now_ns: int) -> None:
         """Make all queries wait for the purge and then start again, because their snapshots contain the values that are
@@ -207,7 +192,8 @@ class HistoryReader:
     def _refuse(self, query: HistoryQuery, *, oldest: int = 0, is_busy: bool = False) -> None:
         """Reply without a result, because too many queries are running, or the revision is too old or too new."""
         applied_index, revision, _ = self._engine.position()
-        self._send(query, HistoryReply(applied_index, revision, oldest, SearchResult(), [], is_busy))
-
-    def _send(self, query: HistoryQuery, reply: HistoryReply) -> None:
-        self._reply(query.sender, [ipc.HISTORY_REPLY, query.instance_id, query.batch, *encode_reply(reply)])
+        self._reply(
+            ipc.HistoryReply(
+                query.instance_id, query.batch, applied_index, revision, oldest, SearchResult(), [], is_busy
+            )
+        )

@@ -12,13 +12,13 @@ from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.search import (
     ANSWER_BYTES_MAX,
-    HistoryQuery,
     ReadCurrent,
     RecordedTimes,
     value_bytes,
     with_expiry,
 )
 from vaultdb.wire.history import KeyState, SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 _ROW_FRAMING_BYTES = 16
 

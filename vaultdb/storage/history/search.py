@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from vaultdb import limits
 from vaultdb.kv import rows
@@ -21,6 +21,7 @@ from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import KeyState, SearchResult
+from vaultdb.wire.ipc import HistoryQuery
 
 ANSWER_BYTES_MAX = 1 * limits.MIB
 _ROW_FRAMING_BYTES = 16
@@ -43,23 +44,6 @@ _Change = tuple[int, int, bytes, Any, Author | None, bool]
 """(revision, clock_ms, key, value, author, whether it has a TTL or lease). The value is bytes, None for a deletion, or
 ERASED.
 """
-
-
-class HistoryQuery(NamedTuple):
-    """A HISTORY_QUERY message. `instance_id` and `batch` are echoed in the reply."""
-
-    min_index: int
-    min_revision: int
-    deadline_ns: int
-    sender: bytes
-    instance_id: int
-    batch: int
-    kind: int
-    start: bytes
-    end: bytes
-    revision: int
-    until: int
-    rows_max: int
 
 
 class _ChangeCursor:

@@ -12,9 +12,10 @@ from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
 from vaultdb.storage.history import clock_steps
 from vaultdb.storage.history.key_history import KeyHistory, RestoreGap, retained_changes
-from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
+from vaultdb.storage.history.search import RecordedTimes
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import SearchResult, TimedRevision
+from vaultdb.wire.ipc import HistoryQuery
 
 
 class TimeSearch:

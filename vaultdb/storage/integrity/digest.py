@@ -13,8 +13,6 @@ from __future__ import annotations
 import hashlib
 import struct
 from bisect import bisect_left
-from collections.abc import Callable
-from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.machine import AppliedPosition
@@ -62,29 +60,21 @@ class StateDigest:
         self._scan.close()
 
 
-class DigestRequest(NamedTuple):
-    """A DIGEST message. `instance_id` and `batch` are echoed in the reply."""
-
-    sender: bytes
-    instance_id: int
-    batch: int
-
-
 class DigestQueue:
     """Computes one state hash at a time. All requests that arrived before it started share its result."""
 
-    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
+    def __init__(self, engine: Engine, reply: ipc.Send) -> None:
         self._engine = engine
         self._reply = reply
-        self._waiting: list[DigestRequest] = []
-        self._served: list[DigestRequest] = []
+        self._waiting: list[ipc.Digest] = []
+        self._served: list[ipc.Digest] = []
         self._digest: StateDigest | None = None
 
     @property
     def busy(self) -> bool:
         return self._digest is not None or bool(self._waiting)
 
-    def add(self, request: DigestRequest) -> bool:
+    def add(self, request: ipc.Digest) -> bool:
         """Queue a request. Return False, and drop it, if too many are waiting."""
         if len(self._waiting) >= _REQUESTS_WAITING_MAX:
             return False
@@ -98,9 +88,9 @@ class DigestQueue:
             self._served, self._waiting = self._waiting, []
         if self._digest.advance():
             digest, self._digest = self._digest, None
-            result = [digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()]
-            for sender, instance_id, batch in self._served:
-                self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
+            result = (digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest())
+            for request in self._served:
+                self._reply(ipc.DigestReply(request.instance_id, request.batch, *result))
 
     def close(self) -> None:
         """Abandon the hash in progress, and release its snapshot of the database."""

@@ -4,27 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime.slices import Scheduler
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.history.reader import HistoryReader, parse_query
-from vaultdb.storage.history.search import HistoryQuery
-from vaultdb.storage.integrity.digest import DigestQueue, DigestRequest
-from vaultdb.storage.reads.polls import HistoryPoll, HistoryPolls
-from vaultdb.storage.reads.scans import ScanRequest, ScanScheduler, parse_scan
-from vaultdb.storage.reads.usage import UsageQuery, UsageReader, parse_usage
+from vaultdb.storage.history.reader import HistoryReader
+from vaultdb.storage.integrity.digest import DigestQueue
+from vaultdb.storage.reads.polls import HistoryPolls
+from vaultdb.storage.reads.scans import ScanScheduler
+from vaultdb.storage.reads.usage import UsageReader
 from vaultdb.storage.reads.values import ValueReader
-from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
+from vaultdb.storage.reads.wait_queue import ReadWaitQueue
 from vaultdb.wire import ipc
 
-_Request = ReadRequest | ScanRequest | HistoryQuery | UsageQuery
 _Reader = ValueReader | ScanScheduler | HistoryReader | UsageReader | DigestQueue
-SendReply = Callable[[bytes, list[Any]], None]
-"""A function that sends a message to the ZeroMQ peer with the given routing id. A disconnected peer is not an error."""
 
 
 class ReadDispatcher:
@@ -39,7 +34,7 @@ class ReadDispatcher:
         store: CachedStore,
         engine: Engine,
         counters: StorageCounters,
-        reply: SendReply,
+        reply: ipc.Send,
         scheduler: Scheduler,
         first_view: int,
         pinned_bytes_max: int,
@@ -53,7 +48,7 @@ class ReadDispatcher:
         self._counters = counters
         self._scheduler = scheduler
         self._now_ns = 0
-        self._waiting: ReadWaitQueue[_Request] = ReadWaitQueue()
+        self._waiting = ReadWaitQueue()
         self._digests = DigestQueue(engine, reply)
         self._values = ValueReader(store, counters, reply)
         self._scans = ScanScheduler(engine, counters, reply, first_view, pinned_bytes_max, has_free_space)
@@ -82,32 +77,19 @@ class ReadDispatcher:
     def reads_expired(self) -> int:
         return self._counters.reads_expired_total + self._waiting.expired
 
-    def handle(self, sender: bytes, message: Any, now_ns: int) -> bool:
-        """Answer the message, or hold it until it can be answered. Return False if it is malformed, or of a type that
-        this class does not handle.
-        """
+    def handle(self, message: ipc.Message | None, now_ns: int) -> bool:
+        """Answer the message, or hold it until it can be answered. Return False if this class does not handle it."""
         match message:
-            case [ipc.READ, *_] if ipc.is_well_formed(message):
-                _, instance_id, batch, min_index, min_revision, deadline_ns, keys = message
-                read = ReadRequest(min_index, min_revision, deadline_ns, sender, instance_id, batch, keys)
-                self._begin_or_wait(read, now_ns)
-            case [ipc.SCAN, *_] if (scan := parse_scan(sender, message)) is not None:
-                if scan.view:
-                    self._scans.begin(scan, now_ns)
-                else:
-                    self._begin_or_wait(scan, now_ns)
-            case [ipc.HISTORY_QUERY, *_] if (query := parse_query(sender, message)) is not None:
-                self._begin_or_wait(query, now_ns)
-            case [ipc.USAGE, *_] if (usage := parse_usage(sender, message)) is not None:
-                self._begin_or_wait(usage, now_ns)
-            case [ipc.RELEASE, int(_), int(view)]:
-                self._scans.release(view)
-            case [ipc.POLL_CHANGES, int(instance_id), int(batch), int(from_revision), int(bytes_max), int(deadline_ns)]:
-                self._polls.submit(
-                    HistoryPoll(sender, instance_id, batch, from_revision, bytes_max, deadline_ns), now_ns
-                )
-            case [ipc.DIGEST, int(instance_id), int(batch)]:
-                if not self._digests.add(DigestRequest(sender, instance_id, batch)):
+            case ipc.Scan() if message.view:
+                self._scans.begin(message, now_ns)
+            case ipc.StateQuery():
+                self._begin_or_wait(message, now_ns)
+            case ipc.Release():
+                self._scans.release(message.view)
+            case ipc.PollChanges():
+                self._polls.submit(message, now_ns)
+            case ipc.Digest():
+                if not self._digests.add(message):
                     self._counters.digests_dropped_total += 1
             case _:
                 return False
@@ -148,7 +130,7 @@ class ReadDispatcher:
     def statistics(self) -> dict[str, dict[str, int]]:
         return {"scans": self._scans.statistics(), "history": self._history.statistics() | self._polls.statistics()}
 
-    def _begin_or_wait(self, request: _Request, now_ns: int) -> None:
+    def _begin_or_wait(self, request: ipc.StateQuery, now_ns: int) -> None:
         machine = self._machine
         if request.deadline_ns <= now_ns:
             self._counters.reads_expired_total += 1
@@ -157,12 +139,13 @@ class ReadDispatcher:
         elif not self._waiting.add(request):
             self._counters.reads_dropped_total += 1
 
-    def _begin(self, request: _Request, now_ns: int) -> None:
-        if isinstance(request, ScanRequest):
-            self._scans.begin(request, now_ns)
-        elif isinstance(request, HistoryQuery):
-            self._history_reader.begin(request)
-        elif isinstance(request, UsageQuery):
-            self._usage.begin(request)
-        else:
-            self._values.begin(request)
+    def _begin(self, request: ipc.StateQuery, now_ns: int) -> None:
+        match request:
+            case ipc.Read():
+                self._values.begin(request)
+            case ipc.Scan():
+                self._scans.begin(request, now_ns)
+            case ipc.HistoryQuery():
+                self._history_reader.begin(request)
+            case ipc.Usage():
+                self._usage.begin(request)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from vaultdb.kv.machine import StateMachine
 from vaultdb.storage.db.engine import Engine
@@ -16,27 +15,16 @@ have abandoned it.
 """
 
 
-class HistoryPoll(NamedTuple):
-    """A POLL_CHANGES message. `instance_id` and `batch` are echoed in the reply."""
-
-    sender: bytes
-    instance_id: int
-    batch: int
-    from_revision: int
-    bytes_max: int
-    deadline_ns: int
-
-
 class HistoryPolls:
     """Holds long polls for changes until they have events or time out. Call it only when all applied entries have been
     written to RocksDB.
     """
 
-    def __init__(self, engine: Engine, machine: StateMachine, reply: Callable[[bytes, list[Any]], None]) -> None:
+    def __init__(self, engine: Engine, machine: StateMachine, reply: ipc.Send) -> None:
         self._engine = engine
         self._machine = machine
         self._reply = reply
-        self._waiting: list[HistoryPoll] = []
+        self._waiting: list[ipc.PollChanges] = []
         self._events_total = 0
 
     @property
@@ -44,13 +32,11 @@ class HistoryPolls:
         """The earliest deadline of a waiting poll, or None."""
         return min((poll.deadline_ns for poll in self._waiting), default=None)
 
-    def submit(self, poll: HistoryPoll, now_ns: int) -> None:
+    def submit(self, poll: ipc.PollChanges, now_ns: int) -> None:
         """Answer the long poll now if it has events or has timed out, or else hold it. Waiting polls from an earlier
         api process are dropped.
         """
-        self._waiting = [
-            other for other in self._waiting if (other.sender, other.instance_id) == (poll.sender, poll.instance_id)
-        ]
+        self._waiting = [other for other in self._waiting if other.instance_id == poll.instance_id]
         has_events = poll.from_revision <= self._machine.revision
         if has_events or poll.deadline_ns <= now_ns:
             self._answer(poll)
@@ -77,11 +63,11 @@ class HistoryPolls:
     def statistics(self) -> dict[str, int]:
         return {"polls_waiting": len(self._waiting), "events_sent_total": self._events_total}
 
-    def _answer(self, poll: HistoryPoll) -> None:
+    def _answer(self, poll: ipc.PollChanges) -> None:
         revision, oldest = self._machine.revision, self._engine.history.extent.oldest
         events: list[list[Any]] = []
         if oldest <= poll.from_revision <= revision:
             bytes_max = min(poll.bytes_max, ROW_BYTES_MAX)
             events = self._engine.history.read(poll.from_revision, bytes_max, self._engine.purges)
         self._events_total += len(events)
-        self._reply(poll.sender, [ipc.CHANGES, poll.instance_id, poll.batch, revision, oldest, events])
+        self._reply(ipc.Changes(poll.instance_id, poll.batch, revision, oldest, events))

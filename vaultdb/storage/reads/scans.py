@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain, count
-from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
@@ -43,37 +42,6 @@ PageRow = tuple[bytes, bytes | None, int]
 """(key, value, revision). The value is None if only keys were requested."""
 
 
-class ScanRequest(NamedTuple):
-    """A SCAN message. `instance_id` and `batch` are echoed in the reply."""
-
-    min_index: int
-    min_revision: int
-    deadline_ns: int
-    sender: bytes
-    instance_id: int
-    batch: int
-    view: int
-    start: bytes
-    end: bytes
-    keys_max: int
-    flags: int
-    revision_at_least: int
-
-
-def parse_scan(sender: bytes, message: Any) -> ScanRequest | None:
-    """Return the request in a decoded SCAN message, or None if it is malformed."""
-    match message:
-        case [
-            ipc.SCAN, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
-            int(view), bytes(start), bytes(end), int(keys_max), int(flags), int(revision_at_least),
-        ]:  # fmt: skip
-            return ScanRequest(
-                min_index, min_revision, deadline_ns, sender, instance_id, batch,
-                view, start, end, max(1, keys_max), flags, revision_at_least,
-            )  # fmt: skip
-    return None
-
-
 @dataclass(slots=True)
 class _SavedView:
     """A snapshot of the database that is kept open for the further pages of a scan."""
@@ -89,7 +57,7 @@ class _SavedView:
 class _RunningScan:
     """The progress of one scan request."""
 
-    def __init__(self, scan: ScanRequest, view: DatabaseView, saved: _SavedView | None) -> None:
+    def __init__(self, scan: ipc.Scan, view: DatabaseView, saved: _SavedView | None) -> None:
         self.scan = scan
         self.saved = saved
         self.position = view.position
@@ -194,7 +162,7 @@ class ScanScheduler:
         self,
         engine: Engine,
         counters: StorageCounters,
-        reply: Callable[[bytes, list[Any]], None],
+        reply: ipc.Send,
         first_view: int,
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
@@ -221,7 +189,7 @@ class ScanScheduler:
         """Whether there is work that can be done right away."""
         return bool(self._running)
 
-    def begin(self, scan: ScanRequest, now_ns: int) -> None:
+    def begin(self, scan: ipc.Scan, now_ns: int) -> None:
         """Start a scan whose `min_index` and `min_revision` have been applied."""
         if len(self._running) >= _SCANS_MAX:
             self._refuse(scan, ipc.BUSY_VIEWS)
@@ -285,16 +253,12 @@ class ScanScheduler:
         self._counters.scan_keys_total += found
         keep_view = running.more and bool(scan.flags & ipc.KEEP)
         view = self._end(running, now_ns, keep_view)
-        answer = [
-            running.position.applied_index,
-            running.position.revision,
-            view,
-            running.rows,
-            running.more,
-            found,
-            running.next,
-        ]
-        self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
+        index, revision, _ = running.position
+        self._reply(
+            ipc.Page(
+                scan.instance_id, scan.batch, index, revision, view, running.rows, running.more, found, running.next
+            )
+        )
 
     def _end(self, running: _RunningScan, now_ns: int, keep_view: bool) -> int:
         """Finish a scan. Return the number of its snapshot if that is kept open for another page, or else 0."""
@@ -312,11 +276,10 @@ class ScanScheduler:
             saved.view.close()
         return 0
 
-    def _refuse(self, scan: ScanRequest, reason: int) -> None:
+    def _refuse(self, scan: ipc.Scan, reason: int) -> None:
         self._counters.scans_refused_total += 1
-        position = self._engine.position()
-        answer = [position.applied_index, position.revision, reason, [], False, 0, b""]
-        self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
+        index, revision, _ = self._engine.position()
+        self._reply(ipc.Page(scan.instance_id, scan.batch, index, revision, reason, [], False, 0, b""))
 
     def _reserve_view(self, now_ns: int) -> bool:
         """Return whether another snapshot may be kept open, evicting the least recently used one if necessary."""

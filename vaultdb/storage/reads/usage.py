@@ -8,8 +8,8 @@ skips the rest of the range. What was skipped is estimated from the sample of ke
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Generator
-from typing import Any, NamedTuple
+from collections.abc import Generator
+from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
@@ -34,36 +34,12 @@ incomplete.
 """
 
 
-class UsageQuery(NamedTuple):
-    """A USAGE message. `instance_id` and `batch` are echoed in the reply."""
-
-    sender: bytes
-    instance_id: int
-    batch: int
-    min_index: int
-    min_revision: int
-    deadline_ns: int
-    prefix: bytes
-    start: bytes
-    separator: bytes
-    by_name: bool
-    limit: int
-
-
-def parse_usage(sender: bytes, message: Any) -> UsageQuery | None:
-    """Return the query in a decoded USAGE message, or None if it is malformed."""
-    match message:
-        case [ipc.USAGE, int(), int(), int(), int(), int(), bytes(), bytes(), bytes(), bool(), int()]:
-            return UsageQuery(sender, *message[1:])
-    return None
-
-
 class _Tally:
     """The progress of one query that adds up the keys under a prefix, and their sizes. Totals are kept by *name*: keys
     with the same next path segment share the name of their folder, and any other key is its own name.
     """
 
-    def __init__(self, engine: Engine, query: UsageQuery) -> None:
+    def __init__(self, engine: Engine, query: ipc.Usage) -> None:
         self.query = query
         self.view = engine.view()
         self._key_count = engine.key_count
@@ -187,7 +163,7 @@ class _Tally:
 class UsageReader:
     """Runs USAGE queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
 
-    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
+    def __init__(self, engine: Engine, reply: ipc.Send) -> None:
         self._engine = engine
         self._reply = reply
         self._running: deque[_Tally] = deque()
@@ -200,7 +176,7 @@ class UsageReader:
         """Whether there is work that can be done right away."""
         return bool(self._running)
 
-    def begin(self, query: UsageQuery) -> None:
+    def begin(self, query: ipc.Usage) -> None:
         """Start a query whose `min_index` and `min_revision` have been applied."""
         self._running.append(_Tally(self._engine, query))
 
@@ -216,7 +192,7 @@ class UsageReader:
         try:
             next(tally.steps)
         except StopIteration as end:
-            self._reply(query.sender, [ipc.SPACE_REPLY, query.instance_id, query.batch, end.value])
+            self._reply(ipc.Document(query.instance_id, query.batch, end.value))
         else:
             self._running.append(tally)
 

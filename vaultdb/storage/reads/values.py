@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
 from itertools import accumulate
-from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv.store import VALUE_FIELD, Versioned
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cached_store import FRAMING_BYTES, CachedStore
-from vaultdb.storage.reads.wait_queue import ReadRequest
 from vaultdb.wire import ipc
 
 _VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
@@ -29,13 +26,11 @@ _QUEUED_MAX = 64
 class ValueReader:
     """Answers reads. Call it only when all applied entries have been written to RocksDB."""
 
-    def __init__(
-        self, store: CachedStore, counters: StorageCounters, reply: Callable[[bytes, list[Any]], None]
-    ) -> None:
+    def __init__(self, store: CachedStore, counters: StorageCounters, reply: ipc.Send) -> None:
         self._store = store
         self._counters = counters
         self._reply = reply
-        self._queue: deque[ReadRequest] = deque()
+        self._queue: deque[ipc.Read] = deque()
         self._read_keys = self._read_bytes = 0
         """The progress of the first read in the queue. Only that read holds values in memory."""
 
@@ -43,7 +38,7 @@ class ValueReader:
     def busy(self) -> bool:
         return bool(self._queue)
 
-    def begin(self, read: ReadRequest) -> None:
+    def begin(self, read: ipc.Read) -> None:
         """Start a read whose `min_index` and `min_revision` have been applied."""
         if len(read.keys) > _SMALL_KEYS_MAX and len(self._queue) < _QUEUED_MAX:
             self._queue.append(read)
@@ -73,11 +68,11 @@ class ValueReader:
         self._read_keys = self._read_bytes = 0
         found.clear()
 
-    def _answer(self, read: ReadRequest, values: list[Versioned | None]) -> None:
+    def _answer(self, read: ipc.Read, values: list[Versioned | None]) -> None:
         self._counters.reads_total += 1
         self._counters.read_keys_total += len(read.keys)
         applied_index, revision, _ = self._store.position()
-        self._reply(read.sender, [ipc.VALUES, read.instance_id, read.batch, applied_index, revision, values])
+        self._reply(ipc.Values(read.instance_id, read.batch, applied_index, revision, values))
 
 
 def _sizes(values: list[Versioned | None]) -> list[int]:

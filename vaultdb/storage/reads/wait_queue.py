@@ -3,49 +3,21 @@
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
-from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from vaultdb import limits
 from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.wire.ipc import StateQuery
 
 _SWEEP_INTERVAL_NS = 250 * NS_PER_MS
 
 
-class ReadRequest(NamedTuple):
-    """A READ message. `instance_id` and `batch` are echoed in the reply."""
-
-    min_index: int
-    min_revision: int
-    deadline_ns: int
-    sender: bytes
-    instance_id: int
-    batch: int
-    keys: list[bytes]
-
-
-class Waitable(Protocol):
-    """A request that waits for an index and a revision, until its deadline."""
-
-    @property
-    def min_index(self) -> int: ...
-
-    @property
-    def min_revision(self) -> int: ...
-
-    @property
-    def deadline_ns(self) -> int: ...
-
-
-Request = TypeVar("Request", bound=Waitable)
-
-
-class ReadWaitQueue(Generic[Request]):
+class ReadWaitQueue:
     """A queue of at most `capacity` requests. A request whose deadline passes is dropped without a reply."""
 
     def __init__(self, capacity: int = limits.READS_WAITING_MAX) -> None:
         self._capacity = capacity
-        self._by_index: list[tuple[int, int, Request]] = []
-        self._by_revision: list[tuple[int, int, Request]] = []
+        self._by_index: list[tuple[int, int, StateQuery]] = []
+        self._by_revision: list[tuple[int, int, StateQuery]] = []
         """The requests whose index has been applied, but not yet their revision."""
         self._arrivals = 0
         self._next_sweep_ns = 0
@@ -54,7 +26,7 @@ class ReadWaitQueue(Generic[Request]):
     def __len__(self) -> int:
         return len(self._by_index) + len(self._by_revision)
 
-    def add(self, request: Request) -> bool:
+    def add(self, request: StateQuery) -> bool:
         """Add a request. Return False, and drop it, if the queue is full."""
         if len(self) >= self._capacity:
             return False
@@ -62,7 +34,7 @@ class ReadWaitQueue(Generic[Request]):
         heappush(self._by_index, (request.min_index, self._arrivals, request))
         return True
 
-    def pop_ready(self, applied_index: int, revision: int, now_ns: int) -> list[Request]:
+    def pop_ready(self, applied_index: int, revision: int, now_ns: int) -> list[StateQuery]:
         """Remove and return the requests that can be answered now, in order of index and arrival."""
         ready = _pop_up_to(self._by_revision, revision)
         for arrival, request in _pop_up_to(self._by_index, applied_index):
@@ -82,7 +54,7 @@ class ReadWaitQueue(Generic[Request]):
         self._by_index = self._alive(self._by_index, now_ns)
         self._by_revision = self._alive(self._by_revision, now_ns)
 
-    def _alive(self, heap: list[tuple[int, int, Request]], now_ns: int) -> list[tuple[int, int, Request]]:
+    def _alive(self, heap: list[tuple[int, int, StateQuery]], now_ns: int) -> list[tuple[int, int, StateQuery]]:
         alive = [waiting for waiting in heap if waiting[2].deadline_ns > now_ns]
         if len(alive) < len(heap):
             self.expired += len(heap) - len(alive)
@@ -90,7 +62,7 @@ class ReadWaitQueue(Generic[Request]):
         return alive
 
 
-def _pop_up_to(heap: list[tuple[int, int, Request]], reached: int) -> list[tuple[int, Request]]:
+def _pop_up_to(heap: list[tuple[int, int, StateQuery]], reached: int) -> list[tuple[int, StateQuery]]:
     """Pop the requests that wait for an index or revision of at most `reached`. Return each as (arrival number,
     request).
     """

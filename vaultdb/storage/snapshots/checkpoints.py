@@ -12,10 +12,9 @@ import os
 import shutil
 import threading
 from collections import deque
-from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import IoFailed
@@ -41,12 +40,12 @@ directories with their own name prefix, so they never delete an incomplete check
 
 
 class CheckpointRequest(NamedTuple):
-    """A CHECKPOINT message. `instance_id` and `batch` are echoed in the reply."""
+    """The fields of an `ipc.Checkpoint`, and the function that replies to its sender."""
 
     instance_id: int
     batch: int
     name: str
-    reply: Callable[[list[Any]], None]
+    reply: ipc.Send
 
 
 class _PendingFlush(NamedTuple):
@@ -188,10 +187,13 @@ class CheckpointMaker:
             "checkpoint created", name=request.name, index=manifest.index, bytes=manifest.total_bytes,
             frozen_us=self._freeze_us,
         )  # fmt: skip
-        answer = [True, request.name, manifest.index, manifest.revision]
-        request.reply([ipc.CHECKPOINT_REPLY, request.instance_id, request.batch, *answer])
+        request.reply(
+            ipc.CheckpointReply(
+                request.instance_id, request.batch, True, request.name, manifest.index, manifest.revision
+            )
+        )
 
     def _refuse(self, request: CheckpointRequest, message: str) -> None:
         self._failed += 1
         self._log.warning("could not create a checkpoint", name=request.name[:100], reason=message)
-        request.reply([ipc.CHECKPOINT_REPLY, request.instance_id, request.batch, False, message, 0, 0])
+        request.reply(ipc.CheckpointReply(request.instance_id, request.batch, False, message, 0, 0))

@@ -13,8 +13,10 @@ from typing import Any, Protocol
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-from vaultdb.wire.codec import pack
+from vaultdb.wire import ipc
 
+MakeRequest = Callable[[int, int], ipc.Numbered]
+"""Creates a request, given its instance id and number. It is called again whenever the request is resent."""
 WHEN_LOST_ONLY = 1 << 62
 """A value for `resend_after_ns` that never elapses, so the message is only resent if the process dies."""
 _RECONNECT_GRACE_NS = 1_500 * NS_PER_MS
@@ -35,15 +37,14 @@ class PendingMessage(Protocol):
     resent.
     """
 
-    def frame(self, instance_id: int, number: int) -> bytes: ...
+    @property
+    def request(self) -> MakeRequest: ...
 
     def is_awaited(self) -> bool:
         """Return whether any caller still waits for the reply."""
         ...
 
-    def on_reply(self, *fields: Any) -> None:
-        """Handle the reply. `fields` are those that follow the message number."""
-        ...
+    def on_reply(self, reply: Any, /) -> None: ...
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
         """Handle a rejection: fail each waiting caller with a new error from `error`."""
@@ -93,9 +94,9 @@ class IpcChannel:
         if self._unsent or not self._send(message):
             self._unsent.append(message)
 
-    def notify(self, kind: int, *fields: object) -> None:
+    def notify(self, message: ipc.Message) -> None:
         """Send a message that has no reply. It is dropped if the process is not running."""
-        self._link.try_send(pack((kind, self._instance_id, *fields)))
+        self._link.try_send(ipc.encode(message))
 
     def flush(self) -> None:
         """Send queued messages. Called when the socket becomes writable."""
@@ -160,7 +161,7 @@ class IpcChannel:
 
     def _send(self, message: PendingMessage) -> bool:
         number = next(self._numbers)
-        if not self._link.try_send(message.frame(self._instance_id, number)):
+        if not self._link.try_send(ipc.encode(message.request(self._instance_id, number))):
             return False
         message.sent_ns = monotonic_ns()
         self._in_flight[number] = message

@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
-from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY
+from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, MakeRequest
 from vaultdb.errors import VaultError
-from vaultdb.wire.codec import pack
 
 T = TypeVar("T")
 
@@ -20,25 +19,18 @@ class IpcQuery(Generic[T]):
     """A `PendingMessage` whose reply resolves a future. Create it in the event loop."""
 
     deadline_ns: int
-    kind: int
-    fields: tuple[object, ...]
-    """The fields of the message after its kind, instance id and number."""
-    parse_reply: Callable[..., T]
-    """Converts the fields of the reply to the result, or raises a VaultError."""
+    request: MakeRequest
     on_timeout: Callable[[bool], T]
     """Called on a timeout, with whether the query was sent. Returns the result, or raises a VaultError."""
     resend_after_ns: int | None = WHEN_LOST_ONLY
     future: asyncio.Future[T] = field(default_factory=lambda: asyncio.get_running_loop().create_future(), init=False)
     sent_ns: int = field(default=0, init=False)
 
-    def frame(self, instance_id: int, number: int) -> bytes:
-        return pack((self.kind, instance_id, number, *self.fields))
-
     def is_awaited(self) -> bool:
         return not self.future.done()
 
-    def on_reply(self, *fields: Any) -> None:
-        self._resolve(partial(self.parse_reply, *fields))
+    def on_reply(self, reply: T) -> None:
+        self._resolve(lambda: reply)
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
         if self.is_awaited():

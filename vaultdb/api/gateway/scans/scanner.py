@@ -21,7 +21,6 @@ from vaultdb.api.model.results import ReadIndex
 from vaultdb.api.model.scans import (
     PAGE_KEYS_DEFAULT,
     STREAM_KEYS_MAX,
-    PageReply,
     RangePage,
     Row,
     ScanEncoder,
@@ -124,13 +123,13 @@ class Scanner:
             rows = await scan.next(min(limit, FETCH_KEYS), self.deadline_ns)
             return ScanStream(self, scan, rows, limit, encoder, resources.pop_all(), is_final=spec.is_final)
 
-    async def keys(self, spec: ScanSpec) -> PageReply:
+    async def keys(self, spec: ScanSpec) -> ipc.Page:
         """Read up to `spec.limit` keys, without values, from the start of a range or, with `spec.reverse`, from its
         end. Storage keeps no snapshot for further pages. If keys remain, the reply's `more` is true, and its `next` is
         the start of the remaining range, or its end for a reverse scan.
         """
         with self._page_limit:
-            fields = (*spec.range, spec.limit, ipc.KEYS_ONLY | ipc.REVERSE * spec.reverse, 0)
+            fields = (*spec.range, spec.limit or PAGE_KEYS_DEFAULT, ipc.KEYS_ONLY | ipc.REVERSE * spec.reverse, 0)
             return (await self.views.first_page(spec.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
@@ -146,14 +145,14 @@ class Scanner:
             if scan.more:
                 raise Unavailable("this node is stopping")
 
-    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
+    async def count(self, spec: ScanSpec) -> tuple[ipc.Page, ReadIndex]:
         """Count the keys in a range. The number is in the reply's `keys`. The count occupies one of the STREAMS_MAX
         slots until storage has finished, even if the caller is cancelled.
         """
         if not spec.is_monitoring:
             self._before_read()
 
-        async def counted() -> tuple[PageReply, ReadIndex]:
+        async def counted() -> tuple[ipc.Page, ReadIndex]:
             with slot:
                 fields = (*spec.range, 0, ipc.COUNT_ONLY, spec.revision_at_least)
                 return await self.views.first_page(
@@ -259,7 +258,7 @@ class ScanStream:
         self._resources.close()
 
 
-def _retrieve_exception(counting: asyncio.Future[tuple[PageReply, ReadIndex]]) -> None:
+def _retrieve_exception(counting: asyncio.Future[tuple[ipc.Page, ReadIndex]]) -> None:
     """Retrieve a future's exception, so that asyncio does not log it as unhandled."""
     if not counting.cancelled():
         counting.exception()

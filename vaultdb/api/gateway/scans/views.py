@@ -8,7 +8,6 @@ expired. A view keeps memtables in memory and old files on disk, so views are li
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any
 
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import IpcChannel
@@ -18,10 +17,12 @@ from vaultdb.api.gateway.scans.cursors import ScanCursor
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import ReadIndex
-from vaultdb.api.model.scans import PageReply, Row
+from vaultdb.api.model.scans import Row
 from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
+ScanFields = tuple[bytes, bytes, int, int, int]
+"""The fields of `ipc.Scan` from `start` on."""
 CURSORS_MAX = 32
 """The maximum number of storage snapshots that are kept between two pages of a scan. Beyond that, the least recently
 used snapshot is released.
@@ -41,28 +42,30 @@ class ViewRegistry:
         """The snapshots that are kept for the next page of a scan, the most recently used last."""
 
     async def first_page(
-        self, level: ConsistencyLevel, fields: tuple[object, ...], index_deadline_ns: int, deadline_ns: int
-    ) -> tuple[PageReply, ReadIndex]:
+        self, level: ConsistencyLevel, fields: ScanFields, index_deadline_ns: int, deadline_ns: int
+    ) -> tuple[ipc.Page, ReadIndex]:
         """Fetch the first page of a new scan at this consistency level. Raises Unavailable or Busy."""
         with in_stage(CONSENSUS):
             index = await self._reads.index(level, index_deadline_ns)
-        page = await self.fetch_page((0, *fields), index.index, level.min_revision, deadline_ns)
+        page = await self.fetch_page(0, fields, index.index, level.min_revision, deadline_ns)
         if not page.applied_index and index.age_ms is None:
             raise self._reads.no_state_error()
         return page, index
 
     async def fetch_page(
-        self, fields: tuple[object, ...], index: int, min_revision: int, deadline_ns: int
-    ) -> PageReply:
+        self, view: int, fields: ScanFields, index: int, min_revision: int, deadline_ns: int
+    ) -> ipc.Page:
         """Fetch one page of a scan from storage. Raises Unavailable, Busy, or CursorExpired if storage no longer has
         the scan's snapshot.
         """
 
-        def on_timeout(sent: bool) -> PageReply:
+        def on_timeout(sent: bool) -> ipc.Page:
             raise Unavailable(self._reads.timeout_message(sent, min_revision))
 
-        waits_for = (index, min_revision, deadline_ns)
-        query = IpcQuery(deadline_ns, ipc.SCAN, (*waits_for, *fields), PageReply, on_timeout)
+        def request(instance_id: int, batch: int) -> ipc.Scan:
+            return ipc.Scan(instance_id, batch, index, min_revision, deadline_ns, view, *fields)
+
+        query = IpcQuery(deadline_ns, request, on_timeout)
         self._storage.submit(query)
         with in_stage(STORAGE):
             page = await query.future
@@ -72,16 +75,16 @@ class ViewRegistry:
             raise Busy("too many scans are in progress on this node; try again later")
         return page
 
-    def on_page(self, number: int, *fields: Any) -> None:
+    def on_page(self, page: ipc.Page) -> None:
         """Handle a page of a scan from storage. If its request has been abandoned, release the snapshot that storage
         opened for it.
         """
-        query = self._storage.take(number)
+        query = self._storage.take(page.batch)
         if query is not None and query.is_awaited():
-            query.on_reply(*fields)
+            query.on_reply(page)
             return
         self._counters.stray += 1
-        self._release_unused(PageReply(*fields).view)
+        self._release_unused(page.view)
 
     def acquire(self, view: int) -> None:
         """Add a reference to the storage snapshot with the number `view`."""
@@ -114,7 +117,7 @@ class ViewRegistry:
 
     def _release_unused(self, view: int) -> None:
         if view > 0 and view not in self.users and view not in self._kept:
-            self._storage.notify(ipc.RELEASE, view)
+            self._storage.notify(ipc.Release(view))
 
 
 class ViewScan:
@@ -148,7 +151,7 @@ class ViewScan:
                 self._views.acquire(page.view)
             cursor = cursor._replace(view=page.view, applied_index=page.applied_index, revision=page.revision)
         else:
-            page = await self._views.fetch_page((cursor.view, *fields), 0, 0, deadline_ns)
+            page = await self._views.fetch_page(cursor.view, fields, 0, 0, deadline_ns)
             if (page.applied_index, page.revision) != (cursor.applied_index, cursor.revision):
                 raise CursorExpired("the cursor has expired; start the scan again without it")
         if page.more and page.view <= 0:  # the rest could only be read from a different state

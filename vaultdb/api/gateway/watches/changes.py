@@ -6,22 +6,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from vaultdb import limits
-from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
-from vaultdb.wire.history import decode_reply
-
-T = TypeVar("T")
 
 PAGE_BYTES = 256 * limits.KIB
 """The number of bytes requested in one query. A single event may be larger."""
@@ -58,11 +55,16 @@ class ChangeReader:
         `from_revision`. An event's keys are in the order in which they were written. With `for_watches` they are
         sorted, so that the keys of a watched range are adjacent.
         """
-        fields = (from_revision, PAGE_BYTES, deadline_after_ms(WAIT_MS))
-        changes = await self._query(ipc.POLL_CHANGES, fields, partial(_changes_of, for_watches))
-        if changes is not None and (changes.purges or changes.oldest > from_revision):
+        deadline_ns = deadline_after_ms(WAIT_MS)
+        request = partial(ipc.PollChanges, from_revision=from_revision, bytes_max=PAGE_BYTES, deadline_ns=deadline_ns)
+        changes: ipc.Changes | None = await self._query(request)
+        if changes is None:
+            return None
+        purges = any(limits.PURGE_KEY in event[EVENT_CHANGES] for event in changes.events)
+        if purges or changes.oldest > from_revision:
             self._pages.clear()  # a purge may also be among the changes that are no longer kept
-        return changes
+        events = [_without_internal_keys(event, for_watches) for event in changes.events]
+        return ChangesReply(changes.revision, changes.oldest, events, purges)
 
     async def page(self, from_revision: int) -> ChangesReply | None:
         """Return a page of events from `from_revision` on, for a watch that is catching up, or None if storage does not
@@ -87,17 +89,12 @@ class ChangeReader:
         mark the first and last revision that the page covers.
         """
         async with self._retained_slots:
-            fields = (
-                0,
-                last,
-                deadline_after_ms(WAIT_MS),
-                ipc.CHANGE_LIST,
-                *watched,
-                first - 1,
-                last,
-                _RETAINED_CHANGES,
-            )
-            found = await self._query(ipc.HISTORY_QUERY, fields, partial(decode_reply, ipc.CHANGE_LIST))
+            request = partial(
+                ipc.HistoryQuery, min_index=0, min_revision=last, deadline_ns=deadline_after_ms(WAIT_MS),
+                kind=ipc.CHANGE_LIST, start=watched.start, end=watched.end,
+                revision=first - 1, until=last, rows_max=_RETAINED_CHANGES,
+            )  # fmt: skip
+            found: ipc.HistoryReply | None = await self._query(request)
             if found is None or found.is_busy:
                 await asyncio.sleep(0 if self._stopped else _BUSY_PAUSE_S)
                 return None
@@ -109,11 +106,11 @@ class ChangeReader:
         covered = last if found.result.next_revision is None else found.result.next_revision - 1
         return ChangesReply(found.revision, found.oldest, [(first, 0, [], None), *events, (covered, 0, [], None)])
 
-    async def _query(self, kind: int, fields: tuple[object, ...], parse: Callable[..., T]) -> T | None:
+    async def _query(self, request: MakeRequest) -> Any:
         if self._stopped:
             return None
         deadline_ns = deadline_after_ms(WAIT_MS + _TIMEOUT_MARGIN_MS)
-        query: IpcQuery[T | None] = IpcQuery(deadline_ns, kind, fields, parse, lambda _: None)
+        query: IpcQuery[Any] = IpcQuery(deadline_ns, request, lambda _: None)
         self._in_flight.add(query)
         try:
             self._storage.submit(query)
@@ -130,11 +127,6 @@ class ChangeReader:
     def clear_cache(self) -> None:
         """Drop the cached pages. Called when the last watch has closed."""
         self._pages.clear()
-
-
-def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> ChangesReply | None:
-    purges = any(limits.PURGE_KEY in event[EVENT_CHANGES] for event in events)
-    return ChangesReply(revision, oldest, [_without_internal_keys(event, for_watches) for event in events], purges)
 
 
 def _without_purged(flat: list[Any]) -> list[Any]:

@@ -20,7 +20,8 @@ from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.watches import author_of
 from vaultdb.files import change_csv
 from vaultdb.kv.store import VALUE_FIELD
-from vaultdb.wire.history import HistoryReply, KeyState
+from vaultdb.wire.history import KeyState
+from vaultdb.wire.ipc import HistoryReply
 
 
 def changes_response(page: HistoryResult) -> HttpResponse:
