@@ -51,7 +51,9 @@ ALLOWED: dict[str, set[str]] = {
     "api.auth": {"api.model", "api.load", "api.gateway", *API},
     "api.status": {"api.model", "api.load", "api.gateway", "api.auth", "health", *API},
     "api.transport": SHARED,
+    "api.extensions": SHARED,
     "api.http": {
+        "api.extensions",
         "api.model",
         "api.load",
         "api.gateway",

@@ -85,6 +85,8 @@ ELSEWHERE = {
         ("[api]\nextensions = ", "from vaultdb import Client\nfrom vaultdb.api.http.access "),
         ("api/http/test_extensions.py", "test_a_node_serves_the_routes_of_the_manual"),
     ),
+    "def test_the_desk(": ("api/http/test_extensions.py", "test_an_extension_is_tested_as_in_the_manual"),
+    "from flask_limiter import": ("api/http/test_flask_libraries.py", "test_well_known_extensions_work_together"),
     "from flask_cors import CORS": ("api/http/test_extensions.py", "test_cors_and_tracing_work_as_in_the_manual"),
     "[[monitor.webhook]]": ("config/test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
     "[monitor.": ("config/test_config.py", "test_the_receivers_of_the_documentation_are_valid"),

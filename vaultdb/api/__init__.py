@@ -8,6 +8,7 @@ A package imports only those above it in this list, and http/ and resp/ do not i
     gateway/       implements `Node` with messages to the consensus and storage processes
     status/        the status page, metrics and health checks
     auth/          tokens, rights and the audit log
+    extensions/    loads the users' Flask extensions, and guards the event loop against them
     http/          the HTTP server and its endpoints
     resp/          the Redis server and Lua scripts
     flask_app.py   `create_app` of earlier releases, as an adapter over the same blueprints

@@ -13,6 +13,8 @@ import zmq
 
 from vaultdb import __version__
 from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.extensions import loop_guard
+from vaultdb.api.extensions.loading import instance_dir_of
 from vaultdb.api.gateway.counters import OUTCOMES, ApiCounters
 from vaultdb.api.gateway.ipc.link import DealerLink
 from vaultdb.api.http.app import create_app
@@ -71,7 +73,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     tune_allocator()
     try:
         with timed_iterations(loop, LOOP_TIMER):
-            loop.run_until_complete(process.serve(listeners))
+            loop_guard.run_despite_exits(loop, process.serve(listeners))
     finally:
         process.close()
         for listener in listeners:
@@ -103,7 +105,9 @@ class ApiProcess:
         self._stop_deadline_ns: int | None = None
         self._certificates = certificates_of(node.config.security, node.name)
         settings = node.config.api
-        app = create_app(settings.extensions)
+        app = create_app(settings.extensions, instance_dir_of(node))
+        silence_ms = node.config.supervisor.silence_timeout_ms
+        self._guard = loop_guard.BlockingGuard(loop, silence_ms, supervision.heartbeat) if settings.extensions else None
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         consensus = DealerLink(loop, self._context, node.consensus_endpoint)
         storage = DealerLink(loop, self._context, node.storage_endpoint)
@@ -188,6 +192,8 @@ class ApiProcess:
         self._ticker = self._loop.call_later(IDLE_TICK_S if is_idle else TICK_S, self._tick)
         now_ns = monotonic_ns()
         self._supervision.heartbeat()
+        if self._guard is not None:
+            self._guard.postpone()
         self._http.sweep(now_ns)
         self._redis.sweep(now_ns)
         if self._certificates is not None:
@@ -247,6 +253,9 @@ class ApiProcess:
         If it was raised by one of this process's own callbacks, it is a bug, and stops the process.
         """
         error = context.get("exception")
+        if self._guard is not None and error is not None and loop_guard.is_from_foreign_callback(error):
+            self._log.error("an extension's callback or task failed", what=context.get("message"), exc_info=error)
+            return
         is_internal = isinstance(error, Exception) and not any(
             k in context for k in ("transport", "protocol", "task", "future")
         )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from vaultdb import limits
 from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._transport.blocking_connections import BlockingConnection
-from vaultdb.client._transport.error_decoder import decode_http_error
+from vaultdb.client._transport.error_decoder import decode_http_error, extension_error
 from vaultdb.client._transport.http_format import RawResponse
 from vaultdb.client._transport.wires import BadResponse, Headers, PlainHttpWire
 from vaultdb.errors import Unavailable, Unknown, VaultError
@@ -38,6 +38,11 @@ class Response(NamedTuple):
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in raw.headers.items()}
         return cls(raw.status, headers, raw.body)
 
+    @property
+    def is_from_extension(self) -> bool:
+        """Whether a hook of one of the node's extensions answered instead of the API."""
+        return "vaultdb-extension" in self.headers
+
     def document(self) -> dict[str, Any] | None:
         """Parse the body as a JSON object. Returns None if it is not one."""
         try:
@@ -50,6 +55,8 @@ class Response(NamedTuple):
         """Return the exception for an error response. It is Unknown unless the body says that the request was
         rejected.
         """
+        if self.is_from_extension:
+            return extension_error(self.status, self.body, self.headers.get("retry-after"))
         document = {"outcome": "unknown", **(self.document() or {})}
         return decode_http_error(self.status, document, self.headers.get("retry-after"))
 

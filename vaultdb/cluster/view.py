@@ -319,6 +319,8 @@ def fetch(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
         raise _no_answer(error, timeout_s) from error
     finally:
         client.close()
+    if response.is_from_extension and response.status != 200:
+        raise NoAnswer(str(response.error()), status=response.status, is_from_extension=True)
     document = response.document()
     if document is None:
         raise NoAnswer(_NOT_A_NODE)

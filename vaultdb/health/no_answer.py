@@ -23,6 +23,7 @@ class NoAnswer(Unavailable):
         certificate_error: str = "",
         status: int = 0,
         problem: dict[str, Any] | None = None,
+        is_from_extension: bool = False,
     ) -> None:
         super().__init__(reason)
         self.refused = refused
@@ -31,6 +32,8 @@ class NoAnswer(Unavailable):
         """The reason why the node's TLS certificate was rejected, or empty if it was not."""
         self.status = status
         """The HTTP status of the node's error response, or 0 if there was none."""
+        self._is_from_extension = is_from_extension
+        """Whether an extension's hook sent the response, whose status then says nothing about the token."""
         self._problem = problem or {}
         """The JSON body of the error response. A node without data cannot check tokens and so refuses /status, but
         explains its state in the fields `lost_data`, `awaits_cluster` and `rebuild`.
@@ -39,6 +42,8 @@ class NoAnswer(Unavailable):
     @property
     def rejects_token(self) -> bool:
         """Whether the token is invalid or lacks a right. After many failures, a node answers 429 instead of 401."""
+        if self._is_from_extension:
+            return False
         return self.status in (401, 403) or (self.status == 429 and "limit" not in self._problem)
 
     @property
@@ -51,7 +56,7 @@ class NoAnswer(Unavailable):
 
     def observation(self, address: NodeAddress) -> NodeObservation:
         """Describe the node at `address`, given that its /status failed with this error."""
-        is_over_limit = self.status == 429 and not self.rejects_token
+        is_over_limit = self.status == 429 and "limit" in self._problem and not self._is_from_extension
         return NodeObservation(
             address=address,
             error=str(self),

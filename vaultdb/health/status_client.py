@@ -79,6 +79,8 @@ class StatusClient:
     async def get_json(self, path: str, *, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any]:
         """Return the JSON object at `path`. Raises NoAnswer."""
         response = await self.request("GET", path, headers=[("Accept", "application/json")], bytes_max=bytes_max)
+        if response.is_from_extension and response.status != 200:
+            raise NoAnswer(str(response.error())[:TEXT_CHARACTERS_MAX], status=response.status, is_from_extension=True)
         document = response.document()
         if response.status != 200:
             detail = str(response.error())[:TEXT_CHARACTERS_MAX]

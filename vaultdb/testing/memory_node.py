@@ -6,18 +6,22 @@ import asyncio
 import os
 import secrets
 import socket
+import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import count
+from pathlib import Path
 from typing import Any, NoReturn, Self, TypeVar
 
+import flask
 import uvloop
 
+from vaultdb.api.extensions.loading import Extension
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.http.app import default_app
+from vaultdb.api.http.app import create_app, default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.server.connections import HttpConnections
@@ -34,6 +38,7 @@ from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.testing.authenticator import InMemoryAuthenticator
 from vaultdb.testing.backends import InMemoryConsensus, InMemoryStorage
+from vaultdb.testing.flask_bridge import bridged
 from vaultdb.versions import NEWEST
 
 T = TypeVar("T")
@@ -72,6 +77,7 @@ class MemoryNode:
             self._handle, settings, ApiCounters(), request_cache=self._handler.request_cache
         )
         self._accepting: set[asyncio.Task[Any]] = set()
+        self._instance_dirs = ExitStack()
         self._connect_lock = threading.Lock()
         """Keeps a client from connecting while the node is being closed."""
         loop.call_soon(self._tick)
@@ -98,6 +104,17 @@ class MemoryNode:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+        self._instance_dirs.close()
+
+    def create_app(self, *extensions: Extension) -> flask.Flask:
+        """Return this node's Flask application with these extensions, for use with its `test_client`.
+
+        An extension is a setup function, or its name as in `api.extensions`. The `instance_path` is a temporary
+        directory. Requests need no token, and `unavailable` affects only the `Client` of a view.
+        """
+        app = create_app(extensions, Path(self._instance_dirs.enter_context(tempfile.TemporaryDirectory())))
+        app.wsgi_app = bridged(app.wsgi_app, self._handler_of, self._call_in_loop)  # type: ignore[method-assign, assignment]
+        return app
 
     def advance(self, seconds: float) -> None:
         """Move the node's clock forward at once, as if all programs had been idle meanwhile.
@@ -156,8 +173,11 @@ class MemoryNode:
     def _handle(self, request: HttpRequest) -> HttpAnswer | None:
         if self._connections.is_stopping:
             return responses.problem(Unavailable(_REFUSAL))
+        return self._handler_of(request).handle(request)
+
+    def _handler_of(self, request: HttpRequest) -> FastPathHandler:
         has_token = request.headers.get(b"authorization") in self._tokens.headers
-        return (self._token_handler if has_token else self._handler).handle(request)
+        return self._token_handler if has_token else self._handler
 
     def _connect(self) -> socket.socket:
         if os.getpid() != self._pid:  # the node's thread does not exist in a forked process

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import tracemalloc
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
 
@@ -102,15 +102,13 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
         with MemoryConnection(handler) as conversation:
             conversation.send(GET)
             (request,) = handler.requests
-
-            async def chunks() -> AsyncIterator[bytes]:
-                yield b"a"
-                if behind:
-                    conversation.send(behind)
-                else:
-                    assert conversation.connection.eof_received()
-
-            await request.connection.send(request, [], chunks())
+            request.connection.begin_stream(request, 200, [])
+            request.connection.write_chunk(b"a")
+            if behind:
+                conversation.send(behind)
+            else:
+                assert conversation.connection.eof_received()
+            request.connection.end_stream(request, is_complete=True)
             assert conversation.client.received.endswith(b"a\r\n0\r\n\r\n")
             assert conversation.client.is_closed
 

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from functools import wraps
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,22 +21,31 @@ from flask.views import MethodView
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from structlog.testing import capture_logs
+from werkzeug.routing import BaseConverter
 
 from tests.api.auth.test_access import ROOT
-from tests.api.http.served_node import ServedNode
+from tests.api.conversation import MemoryConnection, SlowTransport
+from tests.api.http.served_node import ServedNode, encode_request
+from tests.api.server import ApiServer
 from tests.documentation.pages import blocks
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
+from vaultdb import Client
+from vaultdb.api.extensions import own_routes_only
 from vaultdb.api.http.access import PUBLIC, audited, current_node, requires
 from vaultdb.api.http.app import create_app
 from vaultdb.api.http.blueprints import keys
+from vaultdb.api.http.server import wsgi
 from vaultdb.api.model.token_requests import TokenSpec
+from vaultdb.cluster.view import probe_node
 from vaultdb.config import LoggingSettings
-from vaultdb.errors import ConfigInvalid
+from vaultdb.errors import ConfigInvalid, Rejected
+from vaultdb.health.status_client import StatusClient
 from vaultdb.net import tokens
 from vaultdb.runtime import logs
+from vaultdb.testing import MemoryNode
 
-ROUTES_EXAMPLE, TRACING_EXAMPLE = (
+ROUTES_EXAMPLE, TEST_EXAMPLE, LIMITER_EXAMPLE, TRACING_EXAMPLE = (
     block.text for block in blocks("docs/developing/extensions.md") if block.language == "python"
 )
 MARKING_HOOK = """
@@ -50,9 +60,7 @@ SITE = "https://desk.example.com"
 
 
 def extended(init_app: Callable[[flask.Flask], object]) -> ServedNode:
-    with pytest.MonkeyPatch.context() as patches:
-        patches.setitem(sys.modules, "desk", SimpleNamespace(init_app=init_app))
-        return ServedNode(create_app(["desk:init_app"]), has_tokens=True)
+    return ServedNode(create_app([init_app]), has_tokens=True)
 
 
 def test_a_view_of_the_api_must_declare_its_rights(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,6 +178,156 @@ def test_a_view_of_the_api_keeps_its_status_in_a_plain_decorator() -> None:
         assert (await extended(init_app).ask("POST /auth/tokens", ROOT, b'{"name": "a", "read": [""]}')).status == 201
 
     asyncio.run(scenario())
+
+
+def test_public_and_class_based_views_keep_the_promises_of_the_manual() -> None:
+    class Halt(MethodView):
+        @requires(PUBLIC)
+        @audited("halted")
+        async def post(self) -> str:
+            return ""
+
+    async def scenario() -> None:
+        node = extended(lambda app: app.add_url_rule("/halt", view_func=Halt.as_view("halt")))
+        assert [(await node.ask("POST /halt", **headers)).status for headers in ({}, {"Origin": SITE})] == [200, 403]
+
+    logs.configure(LoggingSettings(level="info"))
+    with capture_logs() as lines:
+        asyncio.run(scenario())
+    assert [line["event"] for line in lines if line.get("path") == "/halt"] == ["halted", "order refused"]
+
+
+def test_a_task_of_a_view_can_read_a_late_body() -> None:
+    async def read() -> bytes:
+        return flask.request.get_data()
+
+    async def view() -> bytes:
+        return await asyncio.create_task(read())
+
+    async def scenario() -> None:
+        node = extended(lambda app: app.post("/echo")(requires(PUBLIC)(view)))
+        assert (await node.exchange(encode_request("POST /echo", {"Content-Length": "1"}), b"a")).body == b"a"
+
+    asyncio.run(scenario())
+
+
+def test_streams_leave_room_for_views_until_the_threads_run_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"VIEWS_MAX": 1, "THREADS_MAX": 2, "THREAD_WAIT_S": 0}.items():
+        monkeypatch.setattr(wsgi, name, value)
+    app = create_app([lambda app: app.get("/stream")(requires(PUBLIC)(lambda: iter(lambda: "x", None)))])
+
+    async def scenario() -> None:
+        handler = wsgi.WsgiHandler(app)
+        for _ in range(2):
+            statuses = []
+            with ExitStack() as clients:
+                for path in ("/stream", "/stream", "/stream", "/"):
+                    conversation = clients.enter_context(MemoryConnection(handler.handle, client=SlowTransport()))
+                    conversation.send(encode_request(f"GET {path}"))
+                    statuses.append(int((await conversation.client.take()).split()[1]))
+            assert statuses == [200, 200, 503, 200]
+            await asyncio.wait(handler._tasks)
+
+    asyncio.run(asyncio.wait_for(scenario(), PATIENCE_S))
+
+
+@pytest.mark.parametrize("path", ["/desk/a", "/unknown", "/health/live"])
+def test_a_plain_view_gets_a_thread_wherever_middleware_routes_from(path: str) -> None:
+    threads = {}
+
+    class Lookup(BaseConverter):
+        def to_python(self, _: str) -> None:
+            threads.setdefault("converter", threading.get_ident())
+
+    def init_app(app: flask.Flask) -> None:
+        app.url_map.converters["lookup"], inner = Lookup, app.wsgi_app
+        app.get("/desk/<lookup:_>")(lambda _: [threads.setdefault("view", threading.get_ident())])
+        app.wsgi_app = lambda environ, start: inner(environ | {"PATH_INFO": "/desk/a"}, start)
+
+    async def scenario() -> None:
+        assert (await extended(init_app).ask(f"GET {path}", ROOT)).status == 200
+
+    asyncio.run(scenario())
+    assert threads["view"] != threading.get_ident()
+    assert threads["converter"] == threads["view"] or path == "/health/live"
+
+
+def test_requests_do_not_share_a_context_that_an_extension_has_pushed() -> None:
+    def init_app(app: flask.Flask) -> None:
+        app.app_context().push()
+        app.get("/caller")(requires(PUBLIC)(lambda: str("caller" in flask.g)))
+
+    async def scenario() -> None:
+        node = extended(init_app)
+        await node.ask("GET /key/a", ROOT)
+        assert (await node.ask("GET /caller")).body == b"False"
+
+    asyncio.run(scenario())
+
+
+def test_a_hook_may_replace_the_body_and_extend_the_etag_of_a_built_in_route() -> None:
+    def shorten(response: flask.Response) -> flask.Response:
+        response.data = response.data[:2]
+        return response
+
+    with MemoryNode() as node:
+        http = node.create_app(lambda app: app.after_request(shorten)).test_client()
+        etag = f'"{http.put("/key/a").get_etag()[0]}:gzip"'
+        for reply in (http.get("/key/a"), http.get("/keys", headers={"Accept": "application/x-ndjson"})):
+            assert (reply.data, reply.content_length) == (b'{"', 2)
+        assert http.get("/watch?prefix=a").status_code == 500, "an endless body cannot be collected"
+        assert http.get("/key/a", headers={"If-None-Match": etag}).status_code == 304
+        assert [http.put("/key/a", headers={"If-Match": etag}).status_code for _ in range(2)] == [200, 412]
+
+
+def test_hooks_can_be_restricted_to_the_routes_of_extensions() -> None:
+    seen = []
+
+    def init_app(app: flask.Flask) -> None:
+        app.before_request(lambda: seen.append("all"))
+        with own_routes_only(app):
+            app.before_request(lambda: seen.append("before"))
+            app.after_request(lambda response: seen.append("after") or response)
+            app.teardown_request(lambda _: seen.append("teardown"))
+        app.get("/desk")(lambda: "")
+
+    with MemoryNode() as node:
+        http = node.create_app(init_app).test_client()
+        assert http.put("/key/a").status_code == http.get("/desk").status_code == 200
+    assert seen == ["all", "all", "before", "after", "teardown"]
+
+
+def refuse_on_demand(app: flask.Flask) -> None:
+    @app.before_request
+    def refuse() -> Any:
+        status = app.config["STATUS"] = flask.request.args.get("refuse", app.config.get("STATUS"), int)
+        return status and (flask.redirect("/login") if status == 302 else flask.abort(status))
+
+
+@pytest.mark.long
+def test_the_refusal_of_a_hook_is_not_blamed_on_the_token() -> None:
+    async def observe() -> Any:
+        with closing(StatusClient(server.node.me, 1000 * PATIENCE_S, None)) as client:
+            return await client.observe()
+
+    with closing(ApiServer(extensions=f'["{__name__}:refuse_on_demand"]')) as server:
+        server.wait_until_up()
+        for status in (302, 400, 403, 429):
+            server.request("GET", f"/?refuse={status}")
+            for seen in (probe_node(server.node, PATIENCE_S).observation, asyncio.run(observe())):
+                assert ("api.extensions" in seen.error, seen.refuses_status, seen.rejects_token) == (True, True, False)
+            if status != 429:  # The client would retry.
+                with Client(server.node.http_url) as client, pytest.raises(Rejected, match=f"an extension.*{status}"):
+                    client.put("a", b"1")
+
+
+def test_an_extension_is_tested_as_in_the_manual(monkeypatch: pytest.MonkeyPatch) -> None:
+    example: dict[str, Any] = {}
+    exec(f"{ROUTES_EXAMPLE}\n{TEST_EXAMPLE}", example)
+    monkeypatch.setitem(sys.modules, "desk", SimpleNamespace(**example))
+    with MemoryNode() as node, Client(node.address) as client:
+        example["Client"] = lambda: client
+        example["test_the_desk"](client, node)
 
 
 def test_cors_and_tracing_work_as_in_the_manual() -> None:

@@ -116,7 +116,7 @@ def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
         handler = handler_of(SlowNode())
         for number in range(5):
             assert await get(handler, f"/key/{number}", "OPTIONS") == 204
-        assert not handler._extra_environ[BACKEND_KEY]._limits
+        assert not handler.extra_environ[BACKEND_KEY]._limits
 
     asyncio.run(main())
 

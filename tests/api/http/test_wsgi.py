@@ -139,7 +139,7 @@ def test_a_view_does_no_work_for_a_client_that_has_already_left(line: str) -> No
 
         with MemoryConnection(site.handler.handle) as conversation:
             conversation.send(head(line))
-        await site.ended.wait()
+        await asyncio.wait(site.handler._tasks)
         assert site.events == []
 
     asyncio.run(asyncio.wait_for(scenario(), PATIENCE_S))

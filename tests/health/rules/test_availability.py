@@ -85,7 +85,7 @@ def test_nodes_that_cannot_check_tokens_without_a_leader_count_as_reachable() ->
     why = "this node hears of no leader, so it cannot know which tokens are valid"
     findings = findings_by_code(*(observed(i, why, refuses_status=True) for i in range(5)))
     assert [*findings] == ["no_quorum"]
-    assert findings["no_quorum"].message(NOW_MS) == (f"No node reports its status: {why}; clients are refused too")
+    assert findings["no_quorum"].message(NOW_MS) == (f"No node reports its status: {why}; clients may be refused too")
 
 
 def test_learners_do_not_count_toward_the_quorum() -> None:

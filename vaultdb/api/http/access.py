@@ -78,11 +78,15 @@ def _marker(decorator: str, name: str, value: object) -> Callable[[View], View]:
 
 
 def rights_of(view: object, method: str) -> tuple[str, ...]:
-    """Return the rights that a view declares. A class-based view may declare them on a method or on its class."""
+    return marker_of(view, method, "required_rights") or ()
+
+
+def marker_of(view: object, method: str, name: str) -> Any:
+    """Return what a decorator has declared for a view, or None. A class-based view may have it on a method or class."""
     view_class = getattr(view, "view_class", None)
     handler = getattr(view_class, method.lower(), getattr(view_class, "get", None) if method == "HEAD" else None)
     holders = (handler, getattr(view_class, "dispatch_request", None), view, view_class)
-    return next((rights for holder in holders if (rights := getattr(holder, "required_rights", ()))), ())
+    return next((value for holder in holders if (value := getattr(holder, name, None))), None)
 
 
 class Caller(NamedTuple):
@@ -130,7 +134,9 @@ class Backend:
 
 
 def current_backend() -> Backend:
-    backend: Backend = request.environ.get(BACKEND_KEY) or current_app.extensions[BACKEND_KEY]
+    backend: Backend | None = request.environ.get(BACKEND_KEY) or current_app.extensions.get(BACKEND_KEY)
+    if backend is None:
+        raise RuntimeError("this application has no node; in a test, create it with MemoryNode.create_app")
     return backend
 
 

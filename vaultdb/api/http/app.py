@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
-import pkgutil
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import logging
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from functools import cache
+from pathlib import Path
 from typing import Any, get_args
 
 import flask
@@ -17,8 +18,9 @@ from werkzeug.routing import BaseConverter
 
 from vaultdb import errors, limits
 from vaultdb.api.auth.admin_audit import AdminAudit
+from vaultdb.api.extensions.loading import Extension, load_extensions
 from vaultdb.api.http import openapi
-from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, rights_of
+from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, marker_of, rights_of
 from vaultdb.api.http.blueprints import archiver, cluster, docs, history, keys, leases, node, ranges, tokens
 from vaultdb.api.http.protocol import checks, head, request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
@@ -37,11 +39,10 @@ _ERROR_CODES = {
 """The API's error codes for the statuses of `abort`, where they differ from the name of the status."""
 
 
-def create_app(extensions: Sequence[str] = ()) -> ApiFlask:
-    """Create the application, and pass it to each function in `extensions`, which are named as "module:function".
-    Raises ConfigInvalid if one of them fails.
-    """
-    app = ApiFlask("vaultdb.api", static_folder=None)
+def create_app(extensions: Sequence[Extension] = (), instance_dir: Path | None = None) -> ApiFlask:
+    """Create the application, and pass it to each function in `extensions`. Raises ConfigInvalid if one fails."""
+    app = ApiFlask("vaultdb.api", static_folder=None, instance_path=str(instance_dir) if instance_dir else None)
+    logging.getLogger(app.name).addHandler(_LOG_HANDLER)
     app.config["MAX_CONTENT_LENGTH"] = limits.HTTP_BODY_BYTES_MAX
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = _KeyConverter
@@ -53,9 +54,9 @@ def create_app(extensions: Sequence[str] = ()) -> ApiFlask:
             raise TypeError(f"the view function for {route.method} {route.path} has no @requires decorator")
     app.after_request(_finish_response)
     app.register_error_handler(exceptions.HTTPException, _on_http_exception)
-    app.register_error_handler(Exception, _on_exception)
-    for name in extensions:
-        _load_extension(app, name)
+    app.register_error_handler(errors.VaultError, _on_exception)
+    if extensions:  # An application context that one of them pushes must not be shared by all requests.
+        copy_context().run(load_extensions, app, extensions)
     return app
 
 
@@ -65,19 +66,19 @@ def default_app() -> ApiFlask:
     return create_app()
 
 
-def _load_extension(app: flask.Flask, name: str) -> None:
-    try:
-        init_app = pkgutil.resolve_name(name)
-        if inspect.iscoroutinefunction(init_app):
-            raise TypeError("an extension's setup function must not be async")
-        init_app(app)
-    except (Exception, SystemExit) as error:
-        logger("api.http").error("extension failed", extension=name, exc_info=error)
-        reason = f"{type(error).__name__}: {error}"
-        if type(error) in (TypeError, ValueError, ModuleNotFoundError):  # Their messages are clear without the type.
-            reason = str(error) or reason
-        fault = f'cannot load "{name}" ({reason}); fix the extension or remove it from this setting'
-        raise errors.ConfigInvalid("api.extensions", [fault]) from error
+class _LogHandler(logging.Handler):
+    """Writes the records of `app.logger`, where Flask reports unhandled exceptions, to the node's log."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        event, fields = record.getMessage(), {}
+        if flask.has_request_context():
+            fields = {"path": request.path, "request_id": request_id.of(raw_headers()).decode() or None}
+            event = "request failed" if record.funcName == "log_exception" else event
+        level = min(max(record.levelno // 10 * 10, logging.DEBUG), logging.ERROR)
+        logger("api.http").log(level, event, exc_info=record.exc_info, **fields)
+
+
+_LOG_HANDLER = _LogHandler()
 
 
 class _KeyConverter(BaseConverter):
@@ -95,29 +96,37 @@ class ApiFlask(LoopFlask):
 
     def dispatch_request(self) -> ResponseReturnValue:
         """Authenticate after all `before_request` hooks, so that they see refused requests too."""
-        if request.method == "OPTIONS" and _raw_path() == b"*":
+        g.reached_dispatch = True
+        method, rule, call = request.method, request.url_rule, current_call()
+        if method == "OPTIONS" and _raw_path() == b"*":
             return _options_response(head.METHODS)
-        _authenticate()
-        return super().dispatch_request()
-
-    def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
-        LOOP_TIMER.enter(f"HTTP route {request.url_rule}")  # This is the pattern, which contains no key.
-        route = self.routes.get(request.endpoint or "")
-        if route is None:
+        wait_for = greenlets.wait_for if call is None else call.wait_for
+        is_preflight = method == "OPTIONS" and getattr(rule, "provide_automatic_options", True)
+        if _needs_token() and not is_preflight:
+            g.caller = wait_for(current_backend().authenticate(_raw_path(), raw_headers()))
+        if rule is None or is_preflight or request.routing_exception is not None:
+            return super().dispatch_request()
+        if is_on_loop := call is None or call.is_on_loop:
+            LOOP_TIMER.enter(f"HTTP route {rule}")  # This is the pattern, which contains no key.
+        view: Any = self.view_functions[rule.endpoint]
+        if (route := self.routes.get(rule.endpoint)) is None:
             _begin_audit(view)
         else:
-            arguments = _validated_arguments(view, route.signature, arguments)
-        if PUBLIC not in (rights := rights_of(view, request.method)):
+            arguments = _validated_arguments(view, route.signature, request.view_args or {})
+        if PUBLIC not in (rights := rights_of(view, method)):
             g.caller.check(rights or (ANY_TOKEN,))
-            if route is None and current_call() is not None and request.method not in ("GET", "HEAD", "OPTIONS"):
-                checks.reject_cross_site(g.caller.headers)
-        if route is None:
-            return super().call_view(view, arguments)
-        is_async = inspect.iscoroutinefunction(view)
-        result = greenlets.wait_for(view(**arguments)) if is_async else super().call_view(view, arguments)
-        return self.make_response(
-            responses.document(result, route.signature.reply.status) if isinstance(result, dict) else result
-        )
+        if route is not None:
+            result = view(**arguments) if self.is_plain(rule.endpoint) else wait_for(view(**arguments))
+            status = route.signature.reply.status
+            return self.make_response(responses.document(result, status) if isinstance(result, dict) else result)
+        dispatch = super().dispatch_request
+        if call is not None:
+            if method not in ("GET", "HEAD", "OPTIONS"):
+                checks.reject_cross_site(raw_headers())
+            call.read_body(limits.HTTP_BODY_BYTES_MAX)  # A task that the view starts could not wait for it.
+            if is_on_loop and self.is_plain(rule.endpoint):  # Middleware has changed the route.
+                return wait_for(call.handler.in_thread(lambda _: dispatch()))
+        return dispatch()
 
     def make_response(self, rv: ResponseReturnValue | HttpResponse) -> flask.Response:
         return flask_response(*rv) if isinstance(rv, HttpResponse) else super().make_response(rv)
@@ -130,10 +139,16 @@ class _UntypedResponse(flask.Response):
     default_mimetype = None
     automatically_set_content_length = False
 
+    def set_data(self, value: bytes | str) -> None:
+        super().set_data(value)
+        self.content_length = len(self.get_data())
+
+    data = property(flask.Response.get_data, set_data)
+
 
 def flask_response(status: int, headers: responses.HeaderList, body: bytes | Iterable[bytes]) -> flask.Response:
     """Return a response with exactly these headers."""
-    return _UntypedResponse(body, status, responses.text_headers(headers))
+    return _UntypedResponse([body] if isinstance(body, bytes) else body, status, responses.text_headers(headers))
 
 
 def _options_response(methods: str) -> flask.Response:
@@ -146,16 +161,14 @@ def _raw_path() -> bytes:
     return path.encode("latin-1")
 
 
-def _authenticate() -> None:
+def _needs_token() -> bool:
     path, endpoint = _raw_path(), request.endpoint
     if path.startswith(b"//"):
         request.routing_exception, endpoint = exceptions.NotFound(), None
     elif isinstance(request.routing_exception, exceptions.MethodNotAllowed):  # A public path says so without a token.
         with suppress(exceptions.HTTPException):
             endpoint, _ = current_app.url_map.bind("").match(request.path, "GET")
-    is_preflight = request.method == "OPTIONS" and getattr(request.url_rule, "provide_automatic_options", True)
-    if not is_preflight and PUBLIC not in rights_of(current_app.view_functions.get(endpoint or ""), request.method):
-        g.caller = greenlets.wait_for(current_backend().authenticate(path, raw_headers()))
+    return PUBLIC not in rights_of(current_app.view_functions.get(endpoint or ""), request.method)
 
 
 def _validated_arguments(view: object, signature: Signature, variables: Mapping[str, str]) -> dict[str, Any]:
@@ -178,7 +191,7 @@ def _validated_arguments(view: object, signature: Signature, variables: Mapping[
 
 def _begin_audit(view: object, body: bytes = b"") -> None:
     """If the view is `audited`, log its event when the request ends."""
-    if (event := getattr(view, "audit_event", None)) and (call := current_call()):
+    if (event := marker_of(view, request.method, "audit_event")) and (call := current_call()):
         name, address = call.request.id or request_id.new(), request.remote_addr or ""
         principal = g.caller.principal if "caller" in g else None
         entry = AdminAudit(event, _raw_path(), body or request.query_string, name, principal, address)
@@ -205,6 +218,8 @@ def _read_body(bytes_max: int, headers: Headers) -> bytes:
 def _finish_response(response: flask.Response) -> flask.Response:
     """Mark the response as a node's, and record what the audit log and the slow request log need."""
     response.headers.setdefault("Vaultdb-Api", "1")
+    if "reached_dispatch" not in g:
+        response.headers["Vaultdb-Extension"] = "1"
     if "audit_entry" in g:
         g.audit_entry.status = response.status_code
     if (call := current_call()) is not None and request.url_rule is not None:
@@ -232,6 +247,5 @@ def _on_http_exception(exception: exceptions.HTTPException) -> ResponseReturnVal
     return response
 
 
-def _on_exception(error: Exception) -> flask.Response:
-    call = current_call()
-    return flask_response(*wsgi.error_response(error, _raw_path(), b"" if call is None else call.request.id))
+def _on_exception(error: errors.VaultError) -> flask.Response:
+    return flask_response(*wsgi.error_response(error, b"", b""))

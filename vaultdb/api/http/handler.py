@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 from wsgiref.types import WSGIApplication
 
@@ -13,10 +13,10 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
 from vaultdb.api.http.access import BACKEND_KEY, Backend
 from vaultdb.api.http.operations import batches
-from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.http.server.wsgi import WsgiCall, WsgiHandler
+from vaultdb.api.http.server.wsgi import WsgiHandler
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.load.slow_log import HTTP
 from vaultdb.api.model.node import Node
@@ -30,7 +30,7 @@ class HttpHandler(WsgiHandler):
     ) -> None:
         """With `authenticator`, requests need a token."""
         super().__init__(app)
-        self._extra_environ[BACKEND_KEY] = Backend(node, authenticator)
+        self.extra_environ[BACKEND_KEY] = Backend(node, authenticator)
         self._node = node
         self._authenticator = authenticator
         self._counters = counters
@@ -103,6 +103,6 @@ class HttpHandler(WsgiHandler):
             storage_ms=spent_ns[STORAGE] // NS_PER_MS,
         )
 
-    async def _send_stream(self, call: WsgiCall, chunks: AsyncIterator[bytes]) -> None:
-        self._counted(call.request.connection.load, HttpResponse(call.status, call.headers, b""))
-        await super()._send_stream(call, chunks)
+    def begin_stream(self, request: HttpRequest, status: int, headers: HeaderList) -> None:
+        self._counted(request.connection.load, HttpResponse(status, headers, b""))
+        super().begin_stream(request, status, headers)

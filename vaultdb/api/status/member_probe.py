@@ -12,7 +12,8 @@ async def probe(member: NodeAddress, timeout_ms: int, trust: Trust | None) -> bo
     """Return whether the member serves linearizable reads, or None if it cannot be reached from this node."""
     client = StatusClient(member, timeout_ms, trust)
     try:
-        return (await client.request("GET", "/health/ready")).status == 200
+        response = await client.request("GET", "/health/ready")
+        return None if response.is_from_extension else response.status == 200
     except NoAnswer as error:
         return False if error.refused else None
     finally:

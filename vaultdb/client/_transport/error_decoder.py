@@ -5,6 +5,8 @@ A rejection keeps the node's error code, even if this release has no class for i
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -66,6 +68,18 @@ def decode_http_error(status: int, document: Mapping[str, Any], retry_after: str
     if isinstance(error, Rejected):
         error.http_status = status
     return error
+
+
+def extension_error(status: int, body: bytes, retry_after: str | bytes | None) -> VaultError:
+    """Return the exception for a response with the header Vaultdb-Extension, which a hook sent before the API could
+    execute the request. Its body may have any format.
+    """
+    detail = f"an extension of the node (api.extensions) answered instead of the API, with HTTP status {status}"
+    document = {"outcome": "rejected" if 300 <= status < 500 else "unknown", "code": Rejected.code}
+    with contextlib.suppress(ValueError, TypeError, LookupError, RecursionError):
+        problem = json.loads(body)
+        detail, document = f"{detail}: {problem['detail']}", document | problem
+    return decode_http_error(status, document | {"detail": detail}, retry_after)
 
 
 def strip_batch_position(error: VaultError) -> None:

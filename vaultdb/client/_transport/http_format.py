@@ -57,7 +57,12 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
-from vaultdb.client._transport.error_decoder import compacted_error, decode_http_error, strip_batch_position
+from vaultdb.client._transport.error_decoder import (
+    compacted_error,
+    decode_http_error,
+    extension_error,
+    strip_batch_position,
+)
 from vaultdb.errors import HeadersTooLarge, TooLarge, Unavailable, Unknown, Untrusted, VaultError
 
 Document = dict[str, Any]
@@ -359,11 +364,15 @@ def watch_error(response: RawResponse, host: str) -> VaultError:
 
 def _node_error(response: RawResponse, document: Document) -> VaultError:
     """Decode an error response. Raises one of _MALFORMED if the body was not written by a node."""
+    if b"vaultdb-extension" in response.headers:
+        return extension_error(response.status, response.body, response.headers.get(b"retry-after"))
     return decode_http_error(response.status, document, response.headers.get(b"retry-after"))
 
 
 def _foreign_server_error(response: RawResponse, host: str, *, is_read: bool) -> VaultError:
-    """Return the error for a response that came from a proxy or another server instead of a node."""
+    """Return the error for a response that came from a proxy, another server or an extension instead of the API."""
+    if b"vaultdb-extension" in response.headers:
+        return _node_error(response, {})
     status = response.status
     server = response.headers.get(b"server", b"").decode("latin-1")
     text = re.sub(r"(?s)<head>.*?</head>|<[^>]*>", " ", response.body[:1000].decode(errors="replace"))

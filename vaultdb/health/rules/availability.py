@@ -104,7 +104,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
             what="No node reports its status" if is_refusing else "No node answers",
             why=", ".join(sorted({node.error for node in cluster.nodes if node.error})),
             effect=(
-                "clients are refused too"
+                "clients may be refused too"
                 if is_refusing
                 else "clients get no answer either, unless only this machine is cut off"
             ),

@@ -7,6 +7,7 @@ import json
 from pydantic_core import PydanticSerializationError, to_json
 
 from vaultdb.api.http.models.headers import ReadHeaders
+from vaultdb.api.http.protocol.conditions import CODING_SUFFIX
 from vaultdb.api.http.protocol.responses import (
     API_HEADER,
     JSON_CONTENT,
@@ -86,7 +87,7 @@ def read_template(level: ConsistencyLevel, wanted: ReadHeaders) -> bytes:
 
 def _matches(condition: bytes, etag: bytes) -> bool:
     """Whether If-None-Match has this tag. It compares weakly (RFC 9110, 13.1.2)."""
-    tags = (tag.strip().removeprefix(b"W/") for tag in condition.split(b","))
+    tags = (tag.strip().removeprefix(b"W/") for tag in CODING_SUFFIX.sub(b"", condition).split(b","))
     return any(tag in (etag, b"*") for tag in tags)
 
 

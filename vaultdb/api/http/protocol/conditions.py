@@ -15,8 +15,8 @@ Condition = tuple[int, int, int]
 """The fields of a `commands.Compare` that follow its key."""
 
 TAGS_MAX = 16
-
-
+CODING_SUFFIX = re.compile(rb':(?:gzip|deflate|br|zstd)(?=")')
+"""Matches what Flask-Compress appends to an ETag."""
 _TAG = re.compile(rb'(W/)?"([!#-~\x80-\xff]*)"')
 _REVISION = re.compile(rb"[1-9][0-9]{0,18}")
 
@@ -47,7 +47,7 @@ def _revisions(name: str, value: bytes, *, may_be_weak: bool = True) -> tuple[in
     """Return the distinct revisions in a list of entity tags. Other tags, such as another server's, match no key. A
     list with only such tags is refused, because its condition could never hold.
     """
-    tags = _TAG.findall(value)
+    tags = _TAG.findall(CODING_SUFFIX.sub(b"", value))
     usable = [int(tag) for weak, tag in tags if _REVISION.fullmatch(tag) and (may_be_weak or not weak)]
     revisions = tuple(dict.fromkeys(revision for revision in usable if revision < 2**63))
     if not revisions or len(tags) > TAGS_MAX or _TAG.sub(b"", value).strip(b" \t,"):

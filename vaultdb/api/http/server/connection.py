@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
 from typing import Any, cast
 
 import httptools
@@ -79,6 +78,8 @@ class HttpConnection(asyncio.Protocol):
         """
         self._writable: asyncio.Future[None] | None = None
         """While writing is paused, a future that is resolved when it resumes. Otherwise None."""
+        self._is_chunked: bool | None = None
+        """Whether the response that is being streamed is chunked, or None if there is none."""
         self._is_reading = True
         self._is_closing = False
         """Whether the connection accepts no further requests, and closes after its last response."""
@@ -223,7 +224,8 @@ class HttpConnection(asyncio.Protocol):
             request.cancel()  # the client is gone
             return
         request.body_limit = body_limit
-        if request.version == "1.1" and request.headers.get(b"expect", b"").lower() == b"100-continue":
+        is_expected = request.version == "1.1" and request.headers.get(b"expect", b"").lower() == b"100-continue"
+        if is_expected and self._is_chunked is None:
             self.transport.write(_CONTINUE)
         self._update_flow_control()
 
@@ -232,32 +234,28 @@ class HttpConnection(asyncio.Protocol):
             self._write_response(request, answer)
             self._dispatch()
 
-    async def send(
-        self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes], status: int = 200
-    ) -> None:
-        if not self._requests or self._requests[0] is not request:
-            return  # the client is gone
-        is_sized = any(name == b"content-length" for name, _ in headers)
-        is_chunked = not is_sized and request.version == "1.1"
-        if is_chunked:
+    def begin_stream(self, request: HttpRequest, status: int, headers: HeaderList) -> None:
+        # HTTP/1.0 has no chunks, so its client finds the end of the body by the end of the connection.
+        self._is_chunked = request.version == "1.1" and all(name != b"content-length" for name, _ in headers)
+        if self._is_chunked:
             headers = [*headers, (b"transfer-encoding", b"chunked")]
-        elif not is_sized:
-            request.keep_alive = False  # the client finds the end of the body by the end of the connection
-        is_last = self._is_last(request)
-        try:
-            self.transport.write(self._shared.head(status, headers, is_last=is_last, request_id=request.id))
-            async for chunk in chunks:
-                if chunk:
-                    self.load.sent_bytes += len(chunk)
-                    self.transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk)
-                while self._writable is not None:
-                    await self._writable
-            if is_chunked:
-                self.transport.write(b"0\r\n\r\n")
-        except BaseException:
+        request.keep_alive = not self._is_last(request)
+        self.transport.write(self._shared.head(status, headers, is_last=not request.keep_alive, request_id=request.id))
+
+    def write_chunk(self, chunk: bytes) -> asyncio.Future[None] | None:
+        if chunk:
+            self.load.sent_bytes += len(chunk)
+            self.transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
+        return self._writable
+
+    def end_stream(self, request: HttpRequest, *, is_complete: bool) -> None:
+        if not is_complete or request.is_cancelled:
             self._close()
-            raise
-        self._finish_request(is_last=is_last)
+            return
+        if self._is_chunked:
+            self.transport.write(b"0\r\n\r\n")
+        self._is_chunked = None
+        self._finish_request(is_last=not request.keep_alive)
         self._dispatch()
 
     # Called by the server and its sweep.
@@ -477,7 +475,7 @@ class HttpConnection(asyncio.Protocol):
         self.load.requests += 1
         self.load.count_failure(response.status)
         self._is_closing = self._in_message = True
-        if not self._requests:
+        if not self._requests and self._is_chunked is None:
             head = self._shared.head(response.status, response.headers, is_last=True, request_id=refused_id)
             self.transport.write(head + response.body)
             self._linger()

@@ -69,8 +69,8 @@ def wait_for(awaitable: Awaitable[T]) -> T:
         if parent is None or not is_active():
             steps.close()
             raise RuntimeError(
-                "cannot wait for async code outside the node's event loop (a plain `def` view runs in a thread);"
-                " call it from an `async def` view"
+                "cannot wait for async code or for the request's body in this thread or task;"
+                " do it directly in an `async def` view"
             )
         while True:
             try:

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import ExitStack
-from functools import partial
+from functools import cached_property
 from typing import Any
 from wsgiref.types import WSGIEnvironment
 
 import flask
-from flask.typing import ResponseReturnValue
-from werkzeug.exceptions import BadHost
-from werkzeug.routing import MapAdapter
+from werkzeug.exceptions import BadHost, HTTPException
+from werkzeug.routing import BaseConverter, Map, MapAdapter
+from werkzeug.wsgi import get_path_info
 
 from vaultdb.api.http.protocol.checks import Headers
-from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.wsgi import ENVIRON_KEY, AsyncBody, WsgiCall
 
 
@@ -35,7 +34,7 @@ def cancel_on_disconnect() -> None:
 
 
 class LoopFlask(flask.Flask):
-    """Runs `async def` views and all hooks on the event loop, and plain `def` views in threads."""
+    """Serves the requests for `async def` views on the event loop, and those for plain `def` views in threads."""
 
     def async_to_sync(self, func: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
         call = current_call() if flask.has_request_context() else None
@@ -52,18 +51,30 @@ class LoopFlask(flask.Flask):
                 raise
             return self.url_map.bind("", default_method=request.method, path_info=request.path)
 
-    def dispatch_request(self) -> ResponseReturnValue:
-        request = flask.request
-        if request.routing_exception is not None:
-            self.raise_routing_exception(request)
-        if request.method == "OPTIONS" and getattr(request.url_rule, "provide_automatic_options", False):
-            return self.make_default_options_response()
-        return self.call_view(self.view_functions[request.endpoint or ""], request.view_args or {})
+    def may_block(self, environ: WSGIEnvironment) -> bool:
+        """Return whether a request needs a thread. Middleware may pass one that matches no route to a plain view."""
+        path = "/" + get_path_info(environ).lstrip("/")
+        if not path.startswith(self._plain_prefixes) and "wsgi_app" not in vars(self):
+            return False
+        try:
+            return self.is_plain(self._matcher.match(path, environ["REQUEST_METHOD"])[0])
+        except HTTPException:
+            return True
 
-    def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
-        call = current_call()
-        run: Callable[[], ResponseReturnValue] = partial(self.ensure_sync(view), **arguments)
-        return run() if call is None or inspect.iscoroutinefunction(view) else greenlets.wait_for(call.in_thread(run))
+    def is_plain(self, endpoint: str) -> bool:
+        return not inspect.iscoroutinefunction(self.view_functions.get(endpoint))
+
+    @cached_property
+    def _plain_prefixes(self) -> tuple[str, ...]:
+        rules = [rule.rule for rule in self.url_map.iter_rules() if self.is_plain(rule.endpoint)]
+        return tuple(rule.partition("<")[0].rstrip("/") for rule in rules)
+
+    @cached_property
+    def _matcher(self) -> MapAdapter:
+        """A copy of the routes that does not convert their variables, because a custom converter may block."""
+        unconverted = {"to_python": BaseConverter.to_python}
+        converters = {name: type(name, (kind,), unconverted) for name, kind in self.url_map.converters.items()}
+        return Map([rule.empty() for rule in self.url_map.iter_rules()], converters=converters).bind("")
 
 
 class StreamResponse(flask.Response):
@@ -76,13 +87,15 @@ class StreamResponse(flask.Response):
         self, chunks: AsyncIterator[bytes], close: Callable[[], object] = lambda: None, **options: Any
     ) -> None:
         """`close` is called exactly once, even if the body is never sent. `options` are those of `flask.Response`."""
-        cleanup = ExitStack()
-        cleanup.callback(close)
-        super().__init__(AsyncBody(chunks, cleanup.close), **options)
-        if (call := current_call()) is not None:  # A hook may fail, or replace this response.
-            call.cleanup.push(cleanup)
+        call, cleanup = current_call(), ExitStack()
+        (cleanup if call is None else call.cleanup).callback(close)  # A hook may fail, or replace this response.
+        super().__init__(AsyncBody(chunks, cleanup.close, call), **options)
+        # A hook that calls `get_data` must fail, instead of collecting an endless stream in memory.
+        self.implicit_sequence_conversion = self.mimetype != "text/event-stream"
 
     def get_app_iter(self, environ: WSGIEnvironment) -> Iterable[bytes]:
+        if (call := environ.get(ENVIRON_KEY)) is not None:
+            call.sends_head_early = True
         if isinstance(self.response, AsyncBody) and environ["REQUEST_METHOD"] != "HEAD":
-            return AsyncBody(self.response.chunks, self.close)
+            return AsyncBody(self.response.chunks, self.close, call)
         return super().get_app_iter(environ)

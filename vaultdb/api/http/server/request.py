@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Protocol
 
 from vaultdb.api.gateway.stages import StageTimer
@@ -38,13 +37,14 @@ class Responder(Protocol):
         """
         ...
 
-    async def send(
-        self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes], status: int = 200
-    ) -> None:
-        """Send a response with a streamed body, no faster than the client reads it. On any error the connection is
-        closed, so that the client can see that the body is incomplete.
-        """
-        ...
+    def begin_stream(self, request: HttpRequest, status: int, headers: HeaderList) -> None:
+        """Send the head of a response whose body is streamed. The request must not be cancelled."""
+
+    def write_chunk(self, chunk: bytes) -> asyncio.Future[None] | None:
+        """Send a part of the body. If the client is not keeping up, return a future to await before the next part."""
+
+    def end_stream(self, request: HttpRequest, *, is_complete: bool) -> None:
+        """End the body. If it is incomplete, the connection is closed, so that the client can see that."""
 
 
 HttpAnswer = HttpResponse | bytes
