@@ -59,6 +59,15 @@ _RELEASE_TESTS = (
     ),
 )  # fmt: skip
 """The long tests in these folders and files, and those with one of `_RELEASE_FIXTURES`, get the marker `release`."""
+_CHUNK_SIZES = (
+    "kv.state.READ_KEYS",
+    "kv.transactions.READ_KEYS",
+    "kv.transactions._RANGE_STEP_KEYS_MAX",
+    "kv.write_buffer._INSORT_MAX",
+    "kv.write_buffer._READ_AHEAD_MAX",
+    "limits.STEP_ROWS",
+    "storage.db.cached_store.KEYS_AT_ONCE",
+)
 _WAITING_SHARE = 0.8
 """The files that wait for real processes are spread over this first part of the queue."""
 
@@ -183,3 +192,13 @@ def _counted_time_slices() -> Iterator[None]:
 def _quiet_logs() -> None:
     """Log only warnings and errors, so that the output of a failing test is relevant to the failure."""
     logs.configure(LoggingSettings(level="warning", format="console"))
+
+
+@pytest.fixture(autouse=True)
+def _tiny_chunks(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run property tests with tiny chunks, because their few keys would never reach the end of a real one."""
+    with pytest.MonkeyPatch.context() as patch:
+        if hypothesis.is_hypothesis_test(request.function) or hasattr(request.module, "RuleBasedStateMachine"):
+            for name in _CHUNK_SIZES:
+                patch.setattr(f"vaultdb.{name}", 2)
+        yield

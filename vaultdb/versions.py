@@ -79,6 +79,10 @@ COMMANDS_WITH_RANGES = 6
 COMMANDS_WITH_SMALL_EXPIRIES = 6
 """From this version of `commands` on, a small log entry expires fewer keys (limits.EXPIRIES_PER_SMALL_ENTRY)."""
 
+COMMANDS_WITH_GROUPS = 7
+"""From this version of `commands` on, the commands of one request have a budget of their own (kv/budget.py)."""
+COMMANDS_WITH_FULL_CHARGES = 7
+"""From this version of `commands` on, a comparison or command that fails is charged for everything that it has read."""
 COMMANDS_WITH_COLLECTIONS = 7
 """From this version of `commands` on, keys can hold the collections of the Redis port."""
 

@@ -103,7 +103,7 @@ class ScriptedNode:
         return self._began_ns <= deadline_ns - ms * NS_PER_MS <= monotonic_ns()
 
     def requests_of(self, payload: bytes) -> list[int]:
-        return [request for request, _ in unpack(payload)]
+        return [item[0] for item in unpack(payload) if type(item) is list]
 
 
 def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABLE) -> asyncio.Future[ReadResult]:

@@ -210,3 +210,32 @@ def test_comparisons_that_are_never_reached_are_read_within_bounds(node: Node, m
     store.keys_read = 0
     assert codes(node.entry(*([number, command] for number in range(100)))) == [""] * 100
     assert store.keys_read == 100 + 2 * 15
+
+
+def test_a_group_is_executed_with_a_full_budget_or_not_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 2_500)
+    look, put, append = (
+        [1, READS["look"](b"000")],
+        [2, commands.put([(b"a", b"")])],
+        [3, [commands.APPEND, b"t/", b"", 0]],
+    )
+    group, over = [True, look, look, put, append, False], "too_much_at_once"
+    for version, expected in (
+        (7, ["", *["", "", "", ""], *[over, over, over, over], over, ""]),
+        (6, ["", *["", over, "", ""], *[over, over, "", ""], over, ""]),
+    ):
+        node = Node(in_use=NEWEST._replace(commands=version))
+        fill(node, 1, bytes(1_000))
+        node.entry(append)
+        assert codes(node.entry(look, *group, *group, look, put)) == expected
+
+
+def test_the_gets_of_other_clients_leave_a_group_some_budget() -> None:
+    node = Node(in_use=NEWEST)
+    node.do(commands.put([(b"large", bytes(limits.MIB)), (b"small", b"v")]))
+    large, small = [1, READS["get"](b"large")], [2, READS["get"](b"small")]
+    assert codes(node.entry(*[large] * 9, True, small, large, False))[-3:] == [
+        "too_much_at_once",
+        "",
+        "too_much_at_once",
+    ]

@@ -64,6 +64,36 @@ def test_ranges_keys_and_values_are_charged_to_the_entry(keys: int, size: int, f
     assert failed[4][0] == "too_much_at_once"
 
 
+@pytest.mark.parametrize("version", [6, 7])
+def test_a_change_of_any_key_of_a_long_range_is_noticed(version: int) -> None:
+    """Planted bug: the last key of each chunk is skipped."""
+    node, keys = Node(in_use=NEWEST._replace(commands=version)), [b"%03d" % number for number in range(120)]
+    node.do(c.put([(key, b"") for key in keys]))
+    for revision, key in enumerate(keys, start=1):
+        assert node.do(check(b"", key, revision - 1, revision))[3][0]
+        node.do(c.put([(key, b"")]))
+        assert not node.do(check(b"", b"", len(keys), revision))[3][0]
+
+
+@pytest.mark.parametrize(("count", "revision"), [(399, 400), (401, 400), (400, 0), (3, 400)])
+def test_failing_comparisons_are_charged_for_the_values_that_they_pass(
+    count: int, revision: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """RocksDB reads a value in order to list its key."""
+    node, value, listed = Node(in_use=NEWEST), bytes(limits.MIB), []
+    node.entry(*[[0, c.put([(b"%03d" % number, value)])] for number in range(400)])
+    keys_in = node.store.keys_in
+    monkeypatch.setattr(node.store, "keys_in", lambda *span: listed.extend(found := keys_in(*span)) or found)
+    node.entry([0, c.delete([b"000"])], *enumerate([check(b"", b"", count, revision)] * 50))
+    assert 0 < len(listed) <= 64
+
+
+def test_version_6_does_not_charge_the_values_of_a_range_with_another_count() -> None:
+    node = Node(in_use=NEWEST._replace(commands=6))
+    node.entry(*[[0, c.put([(b"%d" % number, bytes(limits.MIB))])] for number in range(20)])
+    assert {result[4][0] for result in node.entry(*enumerate([check(b"", b"", 19, 20)] * 50))} == {False}
+
+
 @pytest.mark.parametrize("operand", [None, [b"", 0], ["", 0, 0], [b"", -1, 0], [b"", 0, None], [b"", 0, 0, 0]])
 def test_a_malformed_comparison_is_refused(operand: Any) -> None:
     assert Node(in_use=NEWEST).do([c.TXN, [[b"", c.RANGE, c.EQUAL, operand]], [], []])[0] == REFUSED

@@ -273,6 +273,16 @@ def refusal(config: Config, *options: str) -> str:
     return refused.output
 
 
+def test_a_later_term_counts_for_more_than_a_longer_log(config: Config, running: FakeNode) -> None:
+    """Planted bug: survivors are compared by index, so entries that a later leader has replaced are recovered."""
+    running.status["consensus"].update(last_term=1, stable_index=90)
+    with closing(leaderless(config.nodes[2], config.nodes, 50)) as later:
+        later.status["consensus"]["last_term"] = 3
+        assert "node2 (running) has newer data: its last entry has term 3 and index 50" in refusal(config)
+    done = recover(config, config.node(3).data_dir)
+    assert done.exit_code == 0, done.output
+
+
 def test_running_survivors_are_compared(config: Config, running: FakeNode) -> None:
     running.status["consensus"]["stable_index"] = 61
     assert "node4 (running) has newer data: its last entry has term 2 and index 61" in refusal(config)

@@ -3,6 +3,11 @@
 The limits are part of the state machine and must be deterministic. They count what commands remove and read, never what
 that costs on this replica. A value that is returned counts twice, and revoking a lease counts as reading its values, up
 to the limit. The first command of an entry always fits.
+
+The api proposes a request again if none of its commands fitted, so that other clients can delay it but not make it
+fail. A request with several commands is a *group*, which cannot be repeated in part without reordering it. A group is
+therefore rejected as a whole if the budget is used up, and otherwise gets a full budget. An entry thus does at most
+twice the work that the limits allow.
 """
 
 from __future__ import annotations
@@ -14,6 +19,8 @@ _RANGE_KEYS_MIN = 200
 """Each range deletion counts as removing this many keys in addition to those that it does remove. Even an empty range
 causes work, because RocksDB has to skip recent tombstones.
 """
+_LATE_GROUP_SHARE = 64
+"""A group that is executed although the budget is used up may read this fraction of the limit."""
 
 
 class EntryBudget:
@@ -28,10 +35,27 @@ class EntryBudget:
         self._removals = 0
         self.prefetched_bytes = 0
         """The size of prefetched values. It never affects a result, only whether prefetching continues."""
+        self._before_group = (0, 0)
 
     def reset(self) -> None:
         """Start the budget of a new entry."""
         self.read_bytes = self._removals = self.prefetched_bytes = 0
+
+    @property
+    def is_used_up(self) -> bool:
+        return not self.may_read or self._removals > limits.ENTRY_REMOVALS_MAX
+
+    def begin_group(self) -> None:
+        """Set aside the charges so far, until `end_group`."""
+        limit = limits.ENTRY_READ_BYTES_MAX
+        kept_bytes = 0 if self.may_read else limit - limit // _LATE_GROUP_SHARE
+        self._before_group = (self.read_bytes - kept_bytes, self._removals)
+        self.read_bytes, self._removals = kept_bytes, 0
+
+    def end_group(self) -> None:
+        read_bytes, removals = self._before_group
+        self.read_bytes += read_bytes
+        self._removals += removals
 
     @property
     def may_read(self) -> bool:

@@ -20,7 +20,7 @@ from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.deduplication import Deduplicator, parse_dedup_key
 from vaultdb.kv.expiry import Expirer
-from vaultdb.kv.failures import CommandFailed
+from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.put_runs import PutRun, group_put_runs
 from vaultdb.kv.sessions import SessionTable
@@ -39,7 +39,13 @@ from vaultdb.kv.store import (
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction, keys_expected_missing
 from vaultdb.kv.validation import RawArray, is_get_only_txn, is_valid_command, match_plain_write, match_put_only_txn
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_ORIGIN_READS, COMMANDS_WITH_TAPES, Versions
+from vaultdb.versions import (
+    COMMANDS_WITH_AUTHORS,
+    COMMANDS_WITH_GROUPS,
+    COMMANDS_WITH_ORIGIN_READS,
+    COMMANDS_WITH_TAPES,
+    Versions,
+)
 
 __all__ = [
     "DONE",
@@ -77,6 +83,7 @@ class StateMachine:
         self._deduplicator = Deduplicator(state, self._deadlines, self._sessions, self._budget)
         self._expirer = Expirer(state, self._deadlines, self._leases, self._sessions, self._deduplicator)
         self._author = ""
+        self._is_in_group = self._rejects_group = False
 
     @property
     def applied_index(self) -> int:
@@ -145,6 +152,7 @@ class StateMachine:
             raise BrokenInvariant(
                 f"internal error: cannot apply log entry {index}: the last applied entry is {state.applied_index}"
             )
+        self._is_in_group = self._rejects_group = False
         self._budget.reset()
         self._origin_budget.reset()
         state.applied_index = index
@@ -162,7 +170,8 @@ class StateMachine:
         """Apply the requests of one proposal in order, and return a result for each.
 
         A request is `[request, command]` or `[request, command, dedup_key]`. A string in the list names the author of
-        the requests after it. With `continues_proposal`, the author carries over from the previous call.
+        the requests after it. True begins a group (budget.py), and False ends it. With `continues_proposal`, the author
+        and the group carry over from the previous call.
 
         Only the node that proposed the requests (`is_origin`) sends results, so the others skip a transaction of gets
         alone, and return no result for it.
@@ -181,15 +190,22 @@ class StateMachine:
         first_event = len(state.events)
         for item in group_put_runs(requests):
             if type(item) is PutRun:
-                results += self._put_run(item) if item.kind == commands.PUT else self._append_run(item)
+                if self._rejects_group:
+                    results += map(self._over_budget, item.requests)
+                else:
+                    results += self._put_run(item) if item.kind == commands.PUT else self._append_run(item)
                 continue
             if type(item) is str:
                 self._set_author(first_event)
                 first_event, self._author = len(state.events), item
                 continue
             if type(item) is not list or not 2 <= len(item) <= 3 or type(item[0]) is not int:
+                if type(item) is bool and state.in_use.commands >= COMMANDS_WITH_GROUPS:
+                    self._mark_group(begins=item)
                 continue
-            if len(item) == 2:
+            if self._rejects_group:
+                results.append(self._over_budget(item[0]))
+            elif len(item) == 2:
                 request, command = item
                 # A fast path with the same effect as `_execute`. It saves a third of the time for entries of puts.
                 kind, operands = match_plain_write(command)
@@ -218,6 +234,17 @@ class StateMachine:
         self._state.revert()
         self._deadlines.reload()
         self._sessions.reload()
+
+    def _mark_group(self, *, begins: bool) -> None:
+        """Begin or end a group. Only the budget that all replicas share decides whether it is rejected."""
+        if begins == self._is_in_group:
+            return
+        self._is_in_group, self._rejects_group = begins, begins and self._budget.is_used_up
+        for budget in (self._budget, self._origin_budget):
+            if begins:
+                budget.begin_group()
+            else:
+                budget.end_group()
 
     def _set_author(self, first_event: int) -> None:
         """Record the name of the client's token in the change events from position `first_event` on."""
@@ -395,6 +422,9 @@ class StateMachine:
 
     def _refused(self, request: int) -> Result:
         return [request, REFUSED, self._state.revision, 0]
+
+    def _over_budget(self, request: int) -> Result:
+        return self._failed(request, CommandFailed(TOO_MUCH_AT_ONCE))
 
     def _failed(self, request: int, failed: CommandFailed) -> Result:
         return [request, FAILED, self._state.revision, 0, failed.body(), False]

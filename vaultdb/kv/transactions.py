@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -42,6 +42,7 @@ from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Versioned
 from vaultdb.kv.validation import RawArray
+from vaultdb.versions import COMMANDS_WITH_FULL_CHARGES
 
 _DIGITS_MAX = 20
 _RANGE_BYTES = 64 * limits.KIB
@@ -49,6 +50,8 @@ _RANGE_KEY_BYTES = 512
 """A range comparison is charged as reading this much for the range and for each key, in addition to the keys and values
 themselves. Even an empty range causes work, because RocksDB has to skip recent tombstones.
 """
+_RANGE_STEP_KEYS_MAX = 128
+"""Listing keys makes RocksDB read their values too, so a range is listed in growing steps, each of which is charged."""
 _OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
     EQUAL: operator.eq,
     NOT_EQUAL: operator.ne,
@@ -224,16 +227,32 @@ class PendingTransaction:
         """
         self._charge(_RANGE_BYTES + count * _RANGE_KEY_BYTES)
         end = end or limits.KEYS_END
+        if self._state.in_use.commands < COMMANDS_WITH_FULL_CHARGES:
+            return self._is_unchanged_in_version_6(start, end, count, revision)
+        step = READ_KEYS
+        while start < end:
+            keys = self._state.keys_in(start, end, min(step, count + 1))
+            self._charge(sum(map(len, keys)))
+            count -= len(keys)
+            if max(self._newest_revisions(keys), default=0) > revision or count < 0:
+                return False
+            if len(keys) < step:
+                break
+            start, step = keys[-1] + b"\x00", min(2 * step, _RANGE_STEP_KEYS_MAX)
+        return count == 0
+
+    def _is_unchanged_in_version_6(self, start: bytes, end: bytes, count: int, revision: int) -> bool:
+        """Compare a range without charging the values after a difference, as the entries of that version require."""
         keys = self._state.keys_in(start, end, count + 1) if start < end else []
         self._charge(sum(map(len, keys)))
-        if len(keys) != count:
-            return False
-        for at in range(0, count, READ_KEYS):
+        return len(keys) == count and all(newest <= revision for newest in self._newest_revisions(keys))
+
+    def _newest_revisions(self, keys: Sequence[bytes]) -> Iterator[int]:
+        """Read and charge existing keys in chunks, and yield the highest revision in each chunk."""
+        for at in range(0, len(keys), READ_KEYS):
             found = [one for one in self._state.read_all(keys[at : at + READ_KEYS]).values() if one is not None]
             self._charge(sum([len(versioned[VALUE_FIELD]) for versioned in found]))
-            if any(versioned[REVISION_FIELD] > revision for versioned in found):
-                return False
-        return True
+            yield max([versioned[REVISION_FIELD] for versioned in found], default=0)
 
     def execute_op(self, op: RawArray) -> Any:
         """Execute one operation of a transaction, and return its result."""
@@ -278,6 +297,8 @@ class PendingTransaction:
         """
         self._read_bytes += size_bytes
         if self._read_bytes > limits.ENTRY_READ_BYTES_MAX:
+            if self._state.in_use.commands >= COMMANDS_WITH_FULL_CHARGES:
+                self._budget.read_bytes += size_bytes
             raise CommandFailed(ANSWER_TOO_LARGE)
         self._budget.charge_read(size_bytes)
 

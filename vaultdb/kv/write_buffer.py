@@ -9,9 +9,9 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-_PAGE_MIN = 1_000
-"""The smallest number of stored keys to read when a range query needs more, because some of the keys that it read first
-have been removed in the buffer.
+_READ_AHEAD_MAX = 1_000
+"""If keys that a range query has read were removed in the buffer, it reads twice as many next, up to this number. It
+starts small because no command is charged for reading ahead.
 """
 _INSORT_MAX = 64
 """The most new keys that are inserted into the sorted list of keys one by one. For more, sorting the whole list is
@@ -59,7 +59,7 @@ class WriteBuffer(Generic[Value]):
             found += self._merge_page(page, start, page_end)
             if is_last:
                 break
-            start, wanted = page_end, max(limit - len(found), _PAGE_MIN)
+            start, wanted = page_end, max(limit - len(found), min(2 * wanted, _READ_AHEAD_MAX))
         return found[:limit]
 
     def _skip_covered(self, start: bytes, end: bytes) -> bytes:

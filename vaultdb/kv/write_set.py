@@ -22,7 +22,7 @@ def write_set(requests: Any) -> tuple[list[bytes], list[bytes]] | None:
     bounds: list[bytes] = []
     try:
         for request in requests:
-            if type(request) is str:
+            if type(request) in (str, bool):  # an author, or the boundary of a group
                 continue
             command = request[1]
             if command[KIND_FIELD] == PUT:  # A shortcut, because this runs in the consensus process for every write.

@@ -130,9 +130,9 @@ async def test_writes_that_belong_together_are_not_split(node: ScriptedNode) -> 
     others = [node.write(value=b"x" * half) for _ in range(8)]
     together = write_all(node.gateway, [commands.put([(b"%d" % i, b"x" * half)]) for i in range(6)])
     await turn()
-    first, second = [unpack(message.payload) for message in node.consensus.sent]
+    first, second = [node.requests_of(message.payload) for message in node.consensus.sent]
     assert [len(first), len(second)] == [8, 6]
-    for request, _ in [*first, *second]:
+    for request in [*first, *second]:
         node.storage.send(ipc.Results, [[request, ipc.DONE, 1, 1]])
     assert await together == [WriteResult(1, 1)] * 6
     assert all(future.done() for future in others)
@@ -679,7 +679,9 @@ async def test_a_failure_keeps_all_its_details(node: ScriptedNode) -> None:
         [request, ipc.FAILED, 9, 0, [code, f"the {code}", {"key": b"k%d" % i, "min": i}], i % 2 == 1]
         for i, (request, code) in enumerate(zip(requests, FAILURES, strict=True))
     ]
-    node.storage.send(ipc.Results, results)
+    with pytest.MonkeyPatch.context() as patch:  # Late in its timeout, no write is proposed again.
+        patch.setattr(writing, "monotonic_ns", lambda: monotonic_ns() + 4 * NS_PER_S)
+        node.storage.send(ipc.Results, results)
     for i, (future, code) in enumerate(zip(futures, FAILURES, strict=True)):
         error = await failure_of(future)
         assert type(error) is FAILURES[code]

@@ -23,6 +23,7 @@ from vaultdb.errors import (
     ChangeRefused,
     InsufficientStorage,
     Rejected,
+    TooMuchAtOnce,
     Unavailable,
     Unknown,
     VaultError,
@@ -35,6 +36,8 @@ from vaultdb.wire.codec import array_of, pack, packer
 _packed = packer()
 """A reusable msgpack encoder. It is not thread-safe, so only the event loop may use it."""
 _UNSERVED = (Busy, InsufficientStorage, Unavailable, Unknown)
+_GROUP_BEGIN, _GROUP_END = pack(True), pack(False)
+"""The items that enclose the commands of one write, which share a budget (kv/budget.py)."""
 _ARRAY_BYTES = 5
 """The maximum size of a msgpack array header."""
 _AUTHOR_BYTES = 40
@@ -108,6 +111,8 @@ class _PendingWrite:
     stages: StageTimer | None
     by: str
     """The name of the client's token, or "" if this node requires none."""
+    commands: Sequence[Command]
+    idempotency_keys: IdempotencyKeys
 
 
 class WriteBatcher:
@@ -155,6 +160,8 @@ class WriteBatcher:
             request = _packed((first + at, command) if key is None else (first + at, command, key.encode(command)))
             requests.append(request)
             size_bytes += len(request)
+        if count > 1:
+            size_bytes += len(_GROUP_BEGIN + _GROUP_END)
         if self.size_bytes + size_bytes > self.bytes_max:
             return partial(
                 Busy,
@@ -162,7 +169,18 @@ class WriteBatcher:
                 f"{self.bytes_max}; try again later",
             )
         self._last_request += count
-        write = _PendingWrite(first, requests, size_bytes, callback, [None] * count, count, CURRENT_TIMER.get(), by)
+        write = _PendingWrite(
+            first,
+            requests,
+            size_bytes,
+            callback,
+            [None] * count,
+            count,
+            CURRENT_TIMER.get(),
+            by,
+            commands,
+            idempotency_keys,
+        )
         for number in range(first, first + count):
             self.in_flight[number] = write
         self.size_bytes += size_bytes
@@ -210,7 +228,7 @@ class WriteBatcher:
                     requests.append(_packed(author))
                     size_bytes += len(requests[-1])
                 numbers += range(number, number + len(part))
-                requests += part
+                requests += part if len(part) == 1 else (_GROUP_BEGIN, *part, _GROUP_END)
                 size_bytes += part_bytes
                 number += len(part)
             write.requests = []
@@ -227,6 +245,7 @@ class WriteBatcher:
     def _complete(self, outcomes: Iterable[tuple[int, WriteOutcome]], storage_started_ns: int = 0) -> None:
         now_ns = monotonic_ns()
         results: list[tuple[OnOutcomes, list[WriteOutcome]]] = []
+        displaced: dict[int, list[_PendingWrite]] = {}
         for request, outcome in outcomes:
             write = self.in_flight.pop(request, None)
             if write is None:
@@ -246,18 +265,45 @@ class WriteBatcher:
             write.remaining -= 1
             if write.remaining == 0:
                 self.size_bytes -= write.size_bytes
+                if type(outcome) is TooMuchAtOnce and proposal is not None and _may_repeat(write, proposal, now_ns):
+                    displaced.setdefault(proposal.deadline_ns, []).append(write)
+                    continue
                 if write.stages is not None:
                     if storage_started_ns:
                         write.stages.enter(STORAGE, storage_started_ns)
                     write.stages.enter(API, now_ns)
                 results.append((write.callback, write.outcomes))
+        for deadline_ns in displaced:
+            results += [(write.callback, write.outcomes) for write in self._repeat(displaced[deadline_ns], deadline_ns)]
         run_callbacks(results)
+
+    def _repeat(self, writes: list[_PendingWrite], deadline_ns: int) -> list[_PendingWrite]:
+        """Propose writes again, ahead of the current batch, and return those for which the queue has no room.
+
+        They get new request numbers, because storage may send the old results again after a restart.
+        """
+        batch, refused = [], []
+        for write in writes:
+            if self.add(write.commands, write.callback, write.idempotency_keys, by=write.by) is None:
+                batch.append(self._batch.pop())
+                batch[-1].stages = write.stages
+            else:
+                refused.append(write)
+        if batch:
+            self._propose(batch, False, deadline_ns)
+        return refused
 
     def _complete_all(self, requests: list[int], outcome: Callable[[], WriteOutcome]) -> None:
         """Complete those of `requests` that are still in flight. `outcome` is called once for each request, because an
         exception object shared by all of them would accumulate tracebacks.
         """
         self._complete([(request, outcome()) for request in requests if request in self.in_flight])
+
+
+def _may_repeat(write: _PendingWrite, proposal: ProposeMessage, now_ns: int) -> bool:
+    """Return whether other writes left no budget for any command of `write`, and there is time for another attempt."""
+    has_time = proposal.deadline_ns - now_ns > 2 * (now_ns - proposal.started_ns)
+    return has_time and all(type(outcome) is TooMuchAtOnce for outcome in write.outcomes)
 
 
 def _outcome_of(
