@@ -1,4 +1,5 @@
 """Commands, each of which is one atomic change: their types, and the functions that check and build them.
+Format version 7 adds STORE, PAGES and COLLECT.
 Format version 6 adds RANGE, the relations <= and >=, and decimal increments. Format version 5 adds NUMBER, APPEND and
 LAST to format version 4. Format version 3 differs from format version 2 only in the log entries around the commands
 (wire/ipc.py).
@@ -15,6 +16,8 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
     [APPEND, prefix, v, ttl_ms]                since version 5: set the next key of a tape (tapes.py), and return its
                                                number. A TTL of 0 is none
     [DELETE_RANGE, start, end, limit]          remove the first `limit` keys in [start, end); b"" is no upper bound
+    [COLLECT, k]                               since version 7: remove some pages that belong to no key, including
+                                               those that `k` had. Returns whether any are left
     [LEASE_GRANT, lease, ttl_ms]   [LEASE_KEEP, lease]     [LEASE_REVOKE, lease]
     [SESSION_OPEN, session, ttl_ms]   [SESSION_KEEP, session]   [SESSION_CLOSE, session]
 
@@ -30,6 +33,11 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
        | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
                                 there is no event. Returns 1, or 0 for a missing key
        | [APPEND, prefix, v, ttl_ms] | [LAST, prefix]    since version 5. LAST returns the last number of a tape
+       | [STORE, k, v, root, ttl_ms, deadline_ms, lease]    since version 7: see StoreOp
+       | [PAGES, k, collection, stamp, [name, page, ...], freed, detached, staged, stages]    likewise: see PagesOp
+
+The value of a collection is its summary (pages.py). A VALUE comparison also finds it equal to MARKER alone, which tests
+whether a key is a collection. GET returns it as [summary, revision, 0, 0, b""].
 
 The builders check a command before it is proposed, and raise BadRequest or TooLarge with the name of the limit or the
 field. The state machine relies on these limits, but checks the structure of what it decodes again (validation.py).
@@ -43,6 +51,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from vaultdb import decimals, limits
 from vaultdb.errors import BadRequest, TooLarge, shown
+from vaultdb.kv.pages import MARKER
 
 PUT: Final = 1
 DELETE: Final = 2
@@ -60,7 +69,10 @@ GET_REVISION: Final = 13
 EXPIRE: Final = 14
 APPEND: Final = 15
 LAST: Final = 16
-"""GET, GET_REVISION, EXPIRE and LAST are valid only as operations of a transaction."""
+STORE: Final = 17
+PAGES: Final = 18
+"""GET, GET_REVISION, EXPIRE, LAST, STORE and PAGES are valid only as operations of a transaction."""
+COLLECT: Final = 19
 
 REVISION: Final = 0
 VALUE: Final = 1
@@ -80,6 +92,9 @@ RELATIONS = {"=": EQUAL, "!=": NOT_EQUAL, "<": LESS, ">": GREATER, "<=": LESS_OR
 RANGES_MAX = 100
 RANGE_KEYS_MAX = 10_000
 """The most ranges that one transaction compares, and the most keys in all of them."""
+
+PAGE_FRAMING_BYTES = 8
+"""The overhead of one page in a command. It counts towards the size, because the number of pages is not limited."""
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
@@ -132,7 +147,41 @@ class Append(NamedTuple):
     ttl_ms: int
 
 
-Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment | Append
+class StoreOp(NamedTuple):
+    """Sets a key like a put, but can store a collection, and can keep the deadline that the key had when it was read.
+    At most one of the last three fields is not 0.
+    """
+
+    kind: Literal[17]
+    key: Key
+    value: Value
+    root: bytes
+    """The root of a collection, or empty for a plain value."""
+    ttl_ms: int
+    deadline_ms: int
+    lease: LeaseId
+
+
+class PagesOp(NamedTuple):
+    """Adds and removes pages of the collection that the same transaction stores under `key` (page_table.py)."""
+
+    kind: Literal[18]
+    key: Key
+    collection: bytes
+    stamp: bytes
+    """The common prefix of the names of all new pages. It may be empty if the collection is new."""
+    pages: list[bytes]
+    """The new pages, as [name, page, ...]."""
+    freed: bytes = b""
+    detached: bytes = b""
+    """The concatenated names of the pages to remove. With a detached page, all pages below it are removed too."""
+    staged: int = 0
+    """The number of pages that earlier commands have staged for this change."""
+    stages: bool = False
+    """Whether these pages are only staged, and a later transaction stores the collection."""
+
+
+Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment | Append | StoreOp | PagesOp
 """An operation of a transaction. Its first field is its kind. The second is its key or, for APPEND and LAST, the common
 prefix of a sequence of numbered keys.
 """
@@ -190,9 +239,15 @@ class SessionControl(NamedTuple):
     session: bytes
 
 
+class Collect(NamedTuple):
+    kind: Literal[19]
+    key: Key
+
+
 Command = (
     Put | Delete | Txn | Increment | Append | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionControl
-)
+    | Collect
+)  # fmt: skip
 """A command as the api process builds it. It is a tuple whose first field is its kind, such as PUT."""
 
 KIND_FIELD: Final = 0
@@ -238,6 +293,8 @@ def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op]
         for item in op:
             if type(item) is bytes:
                 size_bytes += len(item)
+            elif type(item) is list:
+                size_bytes += sum(map(len, item)) + PAGE_FRAMING_BYTES * len(item) // 2
     if ranges:
         _check_ranges(len(ranges), sum(count for _, count, _ in ranges))
         size_bytes += sum(len(end) for end, _, _ in ranges)
@@ -257,10 +314,13 @@ def decode_txn(unpacked: list[Any]) -> Txn:
 
 
 def _decode_op(unpacked: list[Any]) -> Op:
-    kind = unpacked[KIND_FIELD]
-    if kind == INCREMENT:
-        return Increment._make(unpacked)
-    return ExpireOp._make(unpacked) if kind == EXPIRE else tuple(unpacked)
+    named = _NAMED_OPS.get(unpacked[KIND_FIELD])
+    return tuple(unpacked) if named is None else named._make(unpacked)
+
+
+_NAMED_OPS: dict[int, type[Increment | ExpireOp | StoreOp | PagesOp]] = {
+    INCREMENT: Increment, EXPIRE: ExpireOp, STORE: StoreOp, PAGES: PagesOp,
+}  # fmt: skip
 
 
 def compare_revision(key: bytes, revision: int, relation: int = EQUAL) -> Compare:
@@ -275,7 +335,7 @@ def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
     """Compare the value of `key` with `value`, in byte order."""
     check_key(key)
     _check_relation(relation)
-    _check_value(key, value)
+    _check_value_size(key, value)
     return Compare(key, VALUE, relation, value)
 
 
@@ -489,7 +549,21 @@ def _decimal_text(name: str, amount: Amount) -> bytes:
     return text
 
 
+def summary_refusal(key: bytes) -> BadRequest:
+    """Return the error for a write of a value that begins with MARKER."""
+    return BadRequest(
+        f"the value for {shown(key)} is the summary of a Redis collection, and does not contain its elements; copy a"
+        " collection with Redis commands, or restore it from a backup"
+    ).naming(key=key.decode(errors="replace"))
+
+
 def _check_value(key: bytes, value: bytes) -> None:
+    if len(value) > limits.VALUE_BYTES_MAX or value.startswith(MARKER):
+        _check_value_size(key, value)
+        raise summary_refusal(key)
+
+
+def _check_value_size(key: bytes, value: bytes) -> None:
     if len(value) > limits.VALUE_BYTES_MAX:
         message = f"the value of {shown(key)} has {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}"
         raise TooLarge(message).naming(key=key.decode(errors="replace"))

@@ -11,7 +11,8 @@ from typing import NamedTuple
 from vaultdb.kv import rows
 from vaultdb.kv.state import ReplicatedState
 
-_KINDS = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
+_LIFETIMES = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
+_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE)
 
 
 class DeadlineEntry(NamedTuple):
@@ -64,11 +65,11 @@ class DeadlineIndex:
         if row <= self._first_rows.get(kind, row):
             self._stale_kinds.add(kind)
 
-    def due(self, limit: int) -> list[DeadlineEntry]:
-        """Return the first `limit` entries of any kind whose deadline has passed, earliest first."""
+    def due(self, limit: int, kinds: tuple[bytes, ...] = _LIFETIMES) -> list[DeadlineEntry]:
+        """Return the first `limit` entries of these kinds whose deadline has passed, earliest first."""
         clock_ms = self._state.clock_ms
         found: list[DeadlineEntry] = []
-        for kind in _KINDS:
+        for kind in kinds:
             if kind in self._first_rows and _deadline_ms(self._first_rows[kind]) <= clock_ms:
                 found += self._first(kind, limit, clock_ms)
         found.sort()

@@ -34,7 +34,7 @@ class Action:
     returns_value: bool = False
     changes: bool = False
     keeps_value: bool = False
-    """Whether the change affects only the TTL."""
+    """Whether the change affects only the TTL, or only pages."""
     stored_fields: int = 0
     """The number of fields after the kind that count as written bytes: 1 for the key, or 2 for the key and value."""
 
@@ -47,6 +47,8 @@ _OPERATIONS: dict[int, Action] = {
     DELETE: Action(KEYS, reveals=True, changes=True),
     commands.INCREMENT: Action(KEYS, reveals=True, changes=True, stored_fields=1),
     commands.EXPIRE: Action(KEYS, reveals=True, changes=True, keeps_value=True),
+    commands.STORE: Action(KEYS, changes=True, stored_fields=2),
+    commands.PAGES: Action(KEYS, changes=True, keeps_value=True),
     commands.GET: Action(KEYS, reveals=True, returns_value=True),
     commands.GET_REVISION: Action(KEYS, reveals=True),
     commands.APPEND: Action(TAPE, changes=True, stored_fields=2),
@@ -54,10 +56,12 @@ _OPERATIONS: dict[int, Action] = {
 }
 _COMMANDS: dict[int, Action] = {
     **{kind: _OPERATIONS[kind] for kind in (PUT, DELETE, commands.INCREMENT, commands.APPEND)},
+    commands.COLLECT: _OPERATIONS[commands.PAGES],
     DELETE_RANGE: Action(RANGE, reveals=True, changes=True),
     **dict.fromkeys((commands.LEASE_GRANT, commands.LEASE_KEEP, commands.LEASE_REVOKE), Action(LIFETIME)),
     **dict.fromkeys((commands.SESSION_OPEN, commands.SESSION_KEEP, commands.SESSION_CLOSE), Action(LIFETIME)),
 }
+_KEY_WRITES = {kind for kind, action in _OPERATIONS.items() if action.changes} - {commands.PAGES}
 _COMPARE_KEY = Action(KEYS, reveals=True)
 _COMPARE_RANGE = Action(RANGE, reveals=True)
 
@@ -97,7 +101,7 @@ def written_keys(command: Any) -> Sequence[bytes]:
     """
     if command[KIND_FIELD] == TXN:
         return max(
-            [[op[OP_KEY_FIELD] for op in ops if _OPERATIONS[op[KIND_FIELD]].changes] for ops in command[2:]], key=len
+            [[op[OP_KEY_FIELD] for op in ops if op[KIND_FIELD] in _KEY_WRITES] for ops in command[2:]], key=len
         )
     ((action, names),) = possible(command)
     return names[:1] if action.target == RANGE else names

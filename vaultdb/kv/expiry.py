@@ -7,9 +7,10 @@ from vaultdb.kv import rows
 from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.deduplication import Deduplicator
 from vaultdb.kv.leases import LeaseTable
+from vaultdb.kv.page_table import PageTable
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState, binding_of
-from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, VALUE_FIELD
+from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, stored_bytes
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_SMALL_EXPIRIES
 
 
@@ -23,7 +24,9 @@ class Expirer:
         leases: LeaseTable,
         sessions: SessionTable,
         answers: Deduplicator,
+        pages: PageTable,
     ) -> None:
+        self._pages = pages
         self._state = state
         self._deadlines = deadlines
         self._leases = leases
@@ -54,7 +57,7 @@ class Expirer:
             versioned, answers, size, size_bytes = None, [], 1, 0
             if kind == rows.DATA:
                 versioned = next(versions)
-                size_bytes = 0 if versioned is None else len(versioned[VALUE_FIELD])
+                size_bytes = 0 if versioned is None else stored_bytes(versioned)
             elif kind == rows.LEASES:
                 lease = self._leases.get(rows.parse_number(name))
                 size, size_bytes = max(1, lease.keys), lease.value_bytes
@@ -82,3 +85,5 @@ class Expirer:
             return
         for cause in (TTL_EXPIRED, LEASE_ENDED):
             self._state.remove([key for key, reason in removed.items() if reason == cause], cause)
+        self._pages.release(removed)
+        self._pages.expire()

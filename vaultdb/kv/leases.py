@@ -18,7 +18,7 @@ from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.failures import LEASE_EXISTS, LEASE_FULL, LEASE_NOT_FOUND, TOO_MANY, CommandFailed
 from vaultdb.kv.rows import LeaseRow
 from vaultdb.kv.state import UNBOUND, Binding, ReplicatedState, binding_of
-from vaultdb.kv.store import VALUE_FIELD, Versioned
+from vaultdb.kv.store import Versioned, stored_bytes
 
 
 class _Rebinding(NamedTuple):
@@ -111,7 +111,7 @@ class LeaseTable:
         """
         if not self.may_have_bindings:
             for versioned in changes.values():
-                if versioned is not None and len(versioned) == 4:  # It has a deadline or a lease.
+                if versioned is not None and len(versioned) > 2 and versioned[2:4] != UNBOUND:
                     break
             else:
                 return
@@ -120,7 +120,7 @@ class LeaseTable:
         for key, versioned in changes.items():
             old, new = bound.get(key, UNBOUND), binding_of(versioned) or UNBOUND
             if old != UNBOUND or new != UNBOUND:
-                moves.append(_Rebinding(key, old, new, len(versioned[VALUE_FIELD]) if versioned else 0))
+                moves.append(_Rebinding(key, old, new, stored_bytes(versioned) if versioned else 0))
         if moves:
             self._move_members(moves)
         for key, old, new, _ in moves:

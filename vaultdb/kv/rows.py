@@ -13,12 +13,16 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
     0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
     0x02 "n" prefix                        the last number of a tape (kv/tapes.py)
+    0x02 "o" key                           the id of the key's collection, and when to check it (kv/page_table.py)
+    0x02 "p" collection name               a page (kv/pages.py)
+    0x02 "r" collection stamp              deadline, number of pages: the reservation of a staged change
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
     0x02 "w"                               the same for the next revision
     0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
-                                           (data), "k", "l" or "s", may be due at the deadline
+                                           (data), "k", "l", "o", "r" or "s", may be due at the deadline
+    0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues
     =====================================  ===========================================================================
 
 Deadlines and times of use are in ms of log time. An answer is [outcome, revision, count, body], where the body of a
@@ -58,6 +62,11 @@ IDEMPOTENCY_KEYS = b"k"
 LEASES = b"l"
 SESSIONS = b"s"
 DATA = b"d"
+OWNERS = b"o"
+RESERVATIONS = b"r"
+GARBAGE = b"g"
+PAGES = b"\x02p"
+PAGES_END = b"\x02q"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"
@@ -146,6 +155,21 @@ def tape(prefix: bytes) -> bytes:
     keys that start with `prefix`.
     """
     return b"\x02n" + prefix
+
+
+def owner(key: bytes) -> bytes:
+    """Return the storage key of the record that names the collection whose pages belong to `key`."""
+    return b"\x02o" + key
+
+
+def page(address: bytes) -> bytes:
+    """Return the storage key of a collection's page."""
+    return PAGES + address
+
+
+def reservation(prefix: bytes) -> bytes:
+    """Return the storage key of the record that reserves the page addresses with this prefix."""
+    return b"\x02r" + prefix
 
 
 def time_from(revision: int) -> bytes:

@@ -196,7 +196,7 @@ class ReplicatedState:
                 flat.append(None)
                 removed += 1
             else:
-                if len(versioned) == 4:
+                if len(versioned) > 2 and versioned[2:4] != UNBOUND:
                     bound.append(len(flat) // 2)
                 flat.append(versioned[VALUE_FIELD])
         if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
@@ -282,4 +282,4 @@ _PRESENT: Versioned = (b"", 0)
 def binding_of(versioned: Versioned | None) -> Binding | None:
     if versioned is None:
         return None
-    return versioned[2:] if len(versioned) == 4 else UNBOUND
+    return UNBOUND if len(versioned) == 2 else versioned[2:4]

@@ -35,9 +35,11 @@ from vaultdb.kv.commands import (
     STATE,
     VALUE,
 )
+from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, STAMP_BYTES
 from vaultdb.limits import SESSION_BYTES_MAX
 from vaultdb.versions import (
     COMMANDS_WITH_AUTHORS,
+    COMMANDS_WITH_COLLECTIONS,
     COMMANDS_WITH_NUMBERS,
     COMMANDS_WITH_RANGES,
     COMMANDS_WITH_TAPES,
@@ -154,6 +156,8 @@ def _version_needed(command: RawArray) -> int:
     _, compares, then, otherwise = command if command[KIND_FIELD] == commands.TXN else (0, [], [command], [])
     targets = {target for _, target, _, _ in compares}
     kinds = {op[KIND_FIELD] for op in chain(then, otherwise)}
+    if not kinds.isdisjoint((commands.STORE, commands.PAGES, commands.COLLECT)):
+        return COMMANDS_WITH_COLLECTIONS
     if (
         RANGE in targets
         or any(relation > GREATER for _, _, relation, _ in compares)
@@ -220,6 +224,33 @@ def _is_session(command: RawArray) -> bool:
     return _is_session_name(session)
 
 
+def _is_collect(command: RawArray) -> bool:
+    return len(command) == 2 and _is_key(command[1])
+
+
+def _is_store(op: RawArray) -> bool:
+    if [*map(type, op)] != [int, bytes, bytes, bytes, int, int, int]:
+        return False
+    _, _, _, root, *expiry = op
+    is_in_range = min(expiry) >= 0 and max(expiry) <= INTEGER_MAX and expiry[0] <= TTL_MS_CEILING
+    return is_in_range and expiry.count(0) >= 2 and (not root or len(root) > ID_BYTES)
+
+
+def _is_pages(op: RawArray) -> bool:
+    if [*map(type, op)] != [int, bytes, bytes, bytes, list, bytes, bytes, int, bool]:
+        return False
+    _, _, collection, stamp, pages, freed, detached, staged, stages = op
+    return (
+        len(collection) == ID_BYTES
+        and len(stamp) in (0, STAMP_BYTES)
+        and not (len(pages) % 2 or len(freed) % NAME_BYTES or len(detached) % NAME_BYTES)
+        and {*map(type, pages)} <= {bytes}
+        and {*map(len, pages[::2])} <= {NAME_BYTES}
+        and _is_integer(staged, 0)
+        and bool(pages or not stages)
+    )
+
+
 _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.PUT: _is_put,
     commands.DELETE: _is_delete,
@@ -227,6 +258,7 @@ _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.INCREMENT: _is_increment,
     commands.APPEND: _is_append,
     commands.DELETE_RANGE: _is_delete_range,
+    commands.COLLECT: _is_collect,
     commands.LEASE_GRANT: _is_lease_grant,
     commands.LEASE_KEEP: _is_lease,
     commands.LEASE_REVOKE: _is_lease,
@@ -251,6 +283,10 @@ def _is_op(op: object) -> bool:
         return len(op) == 3 and _is_integer(operand, 0, TTL_MS_CEILING)
     if kind == APPEND:
         return _is_append(op)
+    if kind == commands.STORE:
+        return _is_store(op)
+    if kind == commands.PAGES:
+        return _is_pages(op)
     return kind == INCREMENT and _is_increment(op)
 
 

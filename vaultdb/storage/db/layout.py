@@ -23,8 +23,10 @@
                         key, and the complement of
                         the purge's revision
     0x01  data          the key                       flags, 1 byte; revision, 7 bytes; with flag 1 a deadline (log
-                                                      time, ms), 8 bytes; with flag 2 a lease, 8 bytes; the value
-    0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases
+                                                      time, ms), 8 bytes; with flag 2 a lease, 8 bytes; with flag 4
+                                                      (command format 7) the size of a collection's root, 4 bytes, and
+                                                      the root (kv/pages.py); the value
+    0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases, pages
     0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
     0x05  retained      the key, with 0x00 escaped    msgpack [clock_ms, value | nil], followed by the event's author if
@@ -53,7 +55,7 @@ import struct
 from typing import Final
 
 from vaultdb.kv import rows
-from vaultdb.kv.machine import Versioned
+from vaultdb.kv.store import Versioned, root_of
 
 FORMAT_VERSION = 2
 FORMATS_READ = (1, 2)
@@ -96,6 +98,8 @@ RETAINED_VALUE: Final = 1
 HEADER_BYTES = 8
 _DEADLINE = 1
 _LEASE = 2
+_COLLECTION = 4
+_ROOT_SIZE_BYTES = 4
 _FLAGS_SHIFT = 56
 REVISION_MAX = (1 << _FLAGS_SHIFT) - 1
 _BOUND_BYTES = 8
@@ -176,21 +180,22 @@ def purge_record_revision(row: bytes) -> int:
 
 
 def encode(versioned: Versioned) -> bytes:
-    """Encode a value, with its revision and any deadline and lease, as the bytes to store in RocksDB."""
+    """Encode a value, with its revision and any deadline, lease and root, as the bytes to store in RocksDB."""
     if len(versioned) == 2:
         value, revision = versioned
         return revision.to_bytes(HEADER_BYTES, "big") + value
-    value, revision, deadline_ms, lease = versioned
-    flags = (_DEADLINE if deadline_ms else 0) | (_LEASE if lease else 0)
+    value, revision, deadline_ms, lease = versioned[:4]
+    root = root_of(versioned)
+    flags = (_DEADLINE if deadline_ms else 0) | (_LEASE if lease else 0) | (_COLLECTION if root else 0)
     parts = [(flags << _FLAGS_SHIFT | revision).to_bytes(HEADER_BYTES, "big")]
     parts += [bound.to_bytes(_BOUND_BYTES, "big") for bound in (deadline_ms, lease) if bound]
+    if root:
+        parts += len(root).to_bytes(_ROOT_SIZE_BYTES, "big"), root
     return b"".join((*parts, value))
 
 
 def decode(stored: bytes) -> Versioned:
-    """Decode the stored bytes of a data key into its value and revision, followed by its deadline and lease if it has
-    either.
-    """
+    """Decode the stored bytes of a data key."""
     header = int.from_bytes(stored[:HEADER_BYTES], "big")
     if header <= REVISION_MAX:
         return stored[HEADER_BYTES:], header
@@ -199,4 +204,8 @@ def decode(stored: bytes) -> Versioned:
         if header >> _FLAGS_SHIFT & flag:
             bounds[place] = int.from_bytes(stored[at : at + _BOUND_BYTES], "big")
             at += _BOUND_BYTES
+    if header >> _FLAGS_SHIFT & _COLLECTION:
+        root_at = at + _ROOT_SIZE_BYTES
+        at = root_at + int.from_bytes(stored[at:root_at], "big")
+        return stored[at:], header & REVISION_MAX, bounds[0], bounds[1], stored[root_at:at]
     return stored[at:], header & REVISION_MAX, bounds[0], bounds[1]
