@@ -36,6 +36,8 @@ its log is archived.
 """
 MESSAGE_PREFIX = b"\x00message\x00"
 """The prefix under which published messages are written. Only subscribers see these writes."""
+COLLECTION_MARKER = b'{"vaultdb_collection":"c7f3a91e5d20b846"'
+"""The beginning of the summary that is the value of a Redis collection (kv/pages.py). Clients cannot write it."""
 VALUE_BYTES_MAX = 1 * MIB
 COMMAND_BYTES_MAX = 4 * MIB
 """The total size of the keys and values of one atomic command."""
@@ -87,6 +89,12 @@ REDIS_UNREAD_BYTES_MAX = 8 * MIB
 """The size of the messages that a subscriber has not read yet. Beyond it, the subscriber is disconnected."""
 REDIS_ANSWER_BYTES_MAX = 32 * MIB
 """The total size of the values in the reply to one command."""
+COLLECTION_CHANGE_BYTES_MAX = 64 * MIB
+"""The total size of the pages of collections that one command, transaction or script writes."""
+COLLECTION_WRITE_READ_BYTES_MAX = 128 * MIB
+"""The total size of the pages that a write fetches. Those that its process has cached do not count."""
+PAGE_CACHE_BYTES_MAX = 32 * MIB
+"""The memory for decoded pages in the api process, and in each process that runs scripts."""
 SCRIPTS_MAX = 500
 SCRIPTS_BYTES_MAX = 16 * MIB
 """The total size of the Lua scripts that a cluster stores. The oldest are evicted first."""

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from vaultdb import limits
 from vaultdb.errors import shown
 from vaultdb.files import directory, disk_space, jsonlines
 from vaultdb.files.csv_writer import CsvWriter
@@ -108,6 +109,17 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
         raise UnreadableFile("the destination is a directory; specify a file name, or use --format directory")
     if not is_directory and target.exists() and not is_forced:
         raise UnreadableFile("the file already exists; use --force to replace it")
+
+
+def plain_values(rows: Rows) -> Iterator[tuple[str, bytes]]:
+    """Yield the rows. Raise UnreadableFile for a collection, because its value is only a summary."""
+    for key, value in rows:
+        if value.startswith(limits.COLLECTION_MARKER):
+            raise UnreadableFile(
+                f"the key {shown(key)} is a Redis collection, whose elements cannot be exported in this format; choose"
+                " a prefix that excludes it, or use `vaultdb backup`"
+            )
+        yield key, value
 
 
 def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:

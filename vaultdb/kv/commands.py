@@ -47,6 +47,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
+from itertools import repeat
 from typing import Any, Final, Literal, NamedTuple
 
 from vaultdb import decimals, limits
@@ -355,6 +356,11 @@ def compare_exists(key: bytes, exists: bool = True) -> Compare:
     return Compare(key, EXISTS, EQUAL, exists)
 
 
+def compare_plain(key: bytes) -> Compare:
+    """Check that `key` is not a collection. The comparison is valid in every version."""
+    return compare_value(key, MARKER, NOT_EQUAL)
+
+
 def compare_range(start: bytes, end: bytes, count: int, revision: int) -> Compare:
     """Check that a range is unchanged since a scan found `count` keys in it at `revision`. Requires command version 6.
 
@@ -547,6 +553,10 @@ def _decimal_text(name: str, amount: Amount) -> bytes:
     if number is None or (text := decimals.fixed_point(number)) is None:
         raise BadRequest(f"{name} is {shown(given)}; written in full, it exceeds {decimals.BYTES_MAX} characters")
     return text
+
+
+def has_summary(values: Iterable[bytes]) -> bool:
+    return any(map(bytes.startswith, values, repeat(MARKER)))
 
 
 def summary_refusal(key: bytes) -> BadRequest:

@@ -100,9 +100,7 @@ def written_keys(command: Any) -> Sequence[bytes]:
     range by its start.
     """
     if command[KIND_FIELD] == TXN:
-        return max(
-            [[op[OP_KEY_FIELD] for op in ops if op[KIND_FIELD] in _KEY_WRITES] for ops in command[2:]], key=len
-        )
+        return max([[op[OP_KEY_FIELD] for op in ops if op[KIND_FIELD] in _KEY_WRITES] for ops in command[2:]], key=len)
     ((action, names),) = possible(command)
     return names[:1] if action.target == RANGE else names
 

@@ -1,6 +1,6 @@
 """The stored form of a collection: a list, set, sorted set, stream or large hash of the Redis port.
 
-    summary   the key's value: JSON with MARKER, the type, the length and the size. Scans and events have only this
+    summary   the key's value: JSON with MARKER, the type, length, size and a tag. Scans and events have only this
     root      stored beside the value (store.py): the collection's random id, followed by its top page
     page      the number of pages that it refers to (4 bytes, big-endian), their names, and a body (vaultdb/btree)
 
@@ -17,6 +17,7 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from vaultdb import limits
 from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
 
 ID_BYTES: Final = 12
@@ -24,8 +25,7 @@ STAMP_BYTES: Final = 8
 NAME_BYTES: Final = 12
 _COUNT_BYTES: Final = 4
 
-MARKER: Final = b'{"vaultdb_collection":"c7f3a91e5d20b846"'
-"""The beginning of every summary. Clients cannot write a value that begins with it."""
+MARKER: Final = limits.COLLECTION_MARKER
 
 
 class Summary(NamedTuple):
@@ -35,8 +35,10 @@ class Summary(NamedTuple):
     size_bytes: int
     """The total size of the elements."""
 
-    def packed(self) -> bytes:
-        return b'%b,"type":"%b","length":%d,"bytes":%d}' % (MARKER, self.kind.encode(), self.length, self.size_bytes)
+    def packed(self, tag: int) -> bytes:
+        """`tag` must change with the elements, so that a comparison of two summaries shows the change."""
+        fields = (MARKER, self.kind.encode(), self.length, self.size_bytes, tag)
+        return b'%b,"type":"%b","length":%d,"bytes":%d,"tag":"%08x"}' % fields
 
 
 def parse_summary(value: bytes | None) -> Summary | None:

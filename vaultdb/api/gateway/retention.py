@@ -14,7 +14,7 @@ from vaultdb.api.model.results import Fields
 from vaultdb.errors import ChangeRefused, NotFound, TooMany, shown
 from vaultdb.kv import commands, retention
 from vaultdb.kv.retention import PrefixRule
-from vaultdb.versions import COMMANDS_WITH_RETENTION
+from vaultdb.versions import COMMANDS_WITH_COLLECTIONS, COMMANDS_WITH_RETENTION
 
 
 class RetentionNode(KeyAccess, Protocol):
@@ -40,6 +40,9 @@ async def delete_rule(node: RetentionNode, prefix: bytes) -> admin_replies.RuleR
 
 async def purge(node: RetentionNode, key: bytes, by: str) -> admin_replies.Purged:
     await _check_supported(node)
+    has_garbage = node.commands_in_use >= COMMANDS_WITH_COLLECTIONS
+    while has_garbage:  # It may include the old elements of a collection under this key.
+        has_garbage = (await write(node, commands.Collect(commands.COLLECT, key), by=by)).body
     revision = (await write(node, (commands.PUT, [limits.PURGE_KEY, key]), by=by)).revision
     return {"key": key.decode(errors="replace"), "revision": revision}
 

@@ -59,7 +59,8 @@ class ReadResult(NamedTuple):
 
 
 Versioned = Sequence[Any]
-"""A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease].
+"""A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease]. A collection has its root
+as a fifth field.
 
 It stays a plain list, because converting the value of every key that is read would be slow. VALUE_FIELD and
 REVISION_FIELD are indexes into it.
@@ -84,7 +85,7 @@ class ReadValues(NamedTuple):
         found = self.found[position]
         if found is None:
             return ReadResult(None, 0, self.applied_index, self.revision, self.staleness_ms)
-        expiry = found[2:] if with_lease else found[2:3]
+        expiry = found[2:4] if with_lease else found[2:3]
         return ReadResult(
             found[VALUE_FIELD], found[REVISION_FIELD], self.applied_index, self.revision, self.staleness_ms, *expiry
         )

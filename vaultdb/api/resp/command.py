@@ -78,6 +78,8 @@ class RedisCommand:
     arguments: list[ArgumentSpec] = field(init=False)
     key_positions: tuple[int, int, int] = field(init=False)
     """The positions of the first and last key and the step between keys, as COMMAND reports them."""
+    is_for_collections: bool = field(init=False)
+    """Whether the command works only on lists, sets, sorted sets or streams."""
 
     def __post_init__(self) -> None:
         self.name, _, rest = self.usage.partition(" ")
@@ -87,6 +89,7 @@ class RedisCommand:
         else:
             arity, self.key_positions = self.subcommands.arity, self.subcommands.key_positions
         self.arity = self.arity or arity
+        self.is_for_collections = self.group in ("list", "set", "sorted-set", "stream")
 
     def accepts(self, count: int) -> bool:
         """Return whether a request may have this many words, including the name."""
@@ -156,10 +159,12 @@ class KeyCommand(RedisCommand):
         def make_reply(values: ReadValues) -> Reply:
             return handler(TxnBuffer(dict(zip(keys, values.found, strict=True)), wall_ms()), arguments)
 
-        return ReadPlan(keys, make_reply)
+        return ReadPlan(keys, make_reply, None, self.is_for_collections or self.group == "hash")
 
     def execute(self, arguments: Arguments, buffer: TxnBuffer) -> Reply:
         """Execute the command on a buffer of its keys. Raises CommandError, Rejected or LogTimeNeeded."""
+        if self.is_for_collections:
+            buffer.require_collections()
         if self.handler is not None:
             return self.handler(buffer, arguments)
         plan = None if self.plan is None else self.plan(arguments)
@@ -171,7 +176,8 @@ class KeyCommand(RedisCommand):
             raise self._not_in_multi()
         plan = _no_plan if self.plan is None else partial(self.plan, arguments)
         request = [self.name.encode(), *arguments]
-        return CommandCall(self.keys_of(arguments), self.writes, plan, partial(self.execute, arguments), request)
+        keys, execute = self.keys_of(arguments), partial(self.execute, arguments)
+        return CommandCall(keys, self.writes, plan, execute, request, is_for_collections=self.is_for_collections)
 
     def for_scripts(self) -> KeyCommand | None:
         return None if self.group == NATIVE_GROUP else self

@@ -45,18 +45,20 @@ from vaultdb.api.resp.replies import (
     WRONG_PORT_RESPONSE,
     CommandError,
     Reply,
-    bulk_strings,
     encode,
+    get_replies,
     status_of,
 )
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.api.resp.txn.buffer import CommandCall
+from vaultdb.api.resp.txn.pages import TransactionNeeded
 from vaultdb.api.resp.txn.scheduler import may_succeed_in_parts
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
 
 _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
@@ -235,14 +237,19 @@ class CommandDispatcher:
         if isinstance(plan, ReadPlan):
             for key in plan.keys:
                 commands.check_key(key)
+            level = plan.level or (self.session.collection_level if command.is_for_collections else self.session.level)
             if (
                 not batch.needs_node
+                and (not command.is_for_collections or self._node.commands_in_use >= COMMANDS_WITH_COLLECTIONS)
                 and len(plan.keys) <= limits.COMMAND_OPERATIONS_MAX  # The cache does not limit small values.
-                and (values := self._node.read_cached(plan.keys, plan.level or self.session.level)) is not None
+                and (values := self._node.read_cached(plan.keys, level)) is not None
             ):
-                batch.add_reply(plan.make_reply(values))
-                return True
-            if len(plan.keys) > 1:  # they must be read at one instant, which only a transaction ensures
+                try:
+                    batch.add_reply(plan.make_reply(values))
+                    return True
+                except TransactionNeeded:
+                    pass
+            if len(plan.keys) > 1 or plan.needs_pages:  # Only a transaction reads them all at one instant.
                 plan = None
         if plan is not None:
             return batch.add_plan(command, plan, self._node.commands_in_use)
@@ -454,7 +461,7 @@ class CommandDispatcher:
             return True
         self._outcomes.done += count
         self._load.requests += count
-        self._send(bulk_strings(values.found, self.session.protocol))
+        self._send(get_replies(values.found, self.session.protocol))
         return True
 
     def _try_gets(self, node: Node) -> bool:
@@ -472,7 +479,7 @@ class CommandDispatcher:
         level = self.session.level
         values = node.read_cached(keys, level)
         if values is not None:
-            self._reply_to_first(len(keys), bulk_strings(values.found, self.session.protocol))
+            self._reply_to_first(len(keys), get_replies(values.found, self.session.protocol))
             return True
         if b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
             return False
@@ -486,7 +493,7 @@ class CommandDispatcher:
         if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
             self._log_slow(status_of(failure))
         if values is not None:
-            self._reply_to_first(len(values.found), bulk_strings(values.found, self.session.protocol))
+            self._reply_to_first(len(values.found), get_replies(values.found, self.session.protocol))
         elif error is not None:
             count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
             self._reply_to_first(count, encode(failure, self.session.protocol) * count, status_of(failure))

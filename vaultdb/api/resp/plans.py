@@ -23,6 +23,10 @@ class ReadPlan(NamedTuple):
     make_reply: Callable[[ReadValues], Reply]
     level: ConsistencyLevel | None = None
     """The consistency level of the read, or None to use the connection's level."""
+    needs_pages: bool = False
+    """Whether the command may read a collection. The plan then serves only for cached values, and `make_reply` may raise
+    TransactionNeeded. In all other cases, the command runs as a transaction.
+    """
 
     @property
     def idempotency_key(self) -> None:
@@ -35,7 +39,7 @@ class ReadPlan(NamedTuple):
 
     @property
     def is_conditional(self) -> bool:
-        return False
+        return self.needs_pages
 
     def operations(self) -> list[commands.Op]:
         """Return the read as operations of a transaction. Raises BadRequest or TooLarge."""

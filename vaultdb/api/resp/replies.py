@@ -29,7 +29,7 @@ from vaultdb.errors import (
     Unknown,
     VaultError,
 )
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
 
 Reply = Any
 """A reply before encoding: bytes, int, float, None, EncodedReply, Blocked, or a list or dict of these."""
@@ -159,7 +159,7 @@ def error_reply(exception: Exception) -> EncodedReply:
     if isinstance(exception, CommandError):
         return error(str(exception))
     if isinstance(exception, NotANumber):
-        return error(NOT_AN_INTEGER)
+        return error(WRONG_TYPE if "collection" in exception.about else NOT_AN_INTEGER)
     if isinstance(exception, OutOfRange):
         return error(OVERFLOW)
     if isinstance(exception, VaultError):
@@ -195,11 +195,21 @@ _BULK_HEADERS = [b"\r\n$%d\r\n" % length for length in range(1_024)]
 """Precomputed headers of short bulk strings. Formatting them each time would double the cost of encoding."""
 
 
+def get_replies(found: Sequence[Sequence[Any] | None], protocol: int) -> bytes:
+    """Encode the replies to consecutive GETs, given the values that were read."""
+    if len(found) == 1:  # the most common case, for which lists are slower
+        (one,) = found
+        if one is None:
+            return null_reply(protocol)
+        value = one[VALUE_FIELD]
+        return error(WRONG_TYPE) if len(one) == COLLECTION_FIELDS else b"$%d\r\n%b\r\n" % (len(value), value)
+    if COLLECTION_FIELDS in map(len, filter(None, found)):
+        return b"".join([get_replies((one,), protocol) for one in found])
+    return bulk_strings(found, protocol)
+
+
 def bulk_strings(found: Sequence[Sequence[Any] | None], protocol: int) -> bytes:
     """Encode the values that were read as consecutive bulk strings, with a null for each missing key."""
-    if len(found) == 1:  # the most common case, for which the lists below are slower
-        (one,) = found
-        return null_reply(protocol) if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD])
     try:
         values = [one[VALUE_FIELD] for one in found]  # type: ignore[index]
         parts = 2 * values

@@ -152,6 +152,13 @@ class RedisSession:
         )
 
     @property
+    def collection_level(self) -> ConsistencyLevel:
+        """The level for lists, sets, sorted sets and streams. Programs that keep those in database 1 use connection
+        pools, and must see the writes of their other connections.
+        """
+        return LINEARIZABLE if self.database == 1 else self.level
+
+    @property
     def fast_get_level(self) -> ConsistencyLevel | None:
         """The read level for the fast path of GETs, or None if the session's state rules out that path."""
         is_special = self.queue is not None or self.subscriber.count or self.replies_to_suppress or self.has_quit

@@ -67,6 +67,7 @@ def run(
                     archived.exported(options, nodes, cacert, archive, timeline, moment, prefix)
                 )
             advance = resources.enter_context(common.progress_bar("export", total, "keys", common.PROGRESS_ROWS_MIN))
+            found = exporter.plain_values(found)
             rows = exporter.without_prefix(found, prefix) if strip_prefix else found
             if kind == "directory":
                 with exporter.atomic_directory(target) as partial:

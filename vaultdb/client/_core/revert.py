@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
+from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.history import HistoryCalls, Moment
@@ -74,6 +75,11 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
         key_of(one.key)  # A key that is not UTF-8 cannot be written.
         if one.before is None:
             raise Compacted(f"cannot revert {one.key!r}, because its value at the requested revision is no longer kept")
+        if (one.before.value or b"").startswith(limits.COLLECTION_MARKER):
+            raise Conflict(
+                f"cannot revert {one.key!r}, because it was a Redis collection, whose elements have no history; choose"
+                " a longer prefix that excludes this key, or restore the cluster from a backup or an archive"
+            )
         if one.bound:
             raise Conflict(
                 f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix that"

@@ -170,4 +170,4 @@ def _keys(engine: Engine, prefix: str) -> Iterator[tuple[bytes, bytes, int, bool
     for row, stored in engine.iterate(*data_range(prefix.encode(), prefix.encode() + limits.KEYS_END)):
         if not (key := row[len(DATA) :]).startswith(limits.MESSAGE_PREFIX):
             value, revision, *expiry = decode(stored)
-            yield key, value, revision, bool(expiry)
+            yield key, value, revision, any(expiry[:2])

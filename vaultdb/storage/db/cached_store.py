@@ -7,7 +7,8 @@ from typing import TypeVar
 
 from vaultdb import limits
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
-from vaultdb.kv.store import NO_ROWS, VALUE_FIELD
+from vaultdb.kv.rows import PAGES, PAGES_END
+from vaultdb.kv.store import NO_ROWS, stored_bytes
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.engine import Engine
 from vaultdb.wire.applied_table import AppliedTable
@@ -72,7 +73,7 @@ class CachedStore:
         count = _FIRST_KEYS
         while len(found) < len(keys):
             for versioned in self.read(keys[len(found) : len(found) + count]):
-                bytes_max -= FRAMING_BYTES if versioned is None else FRAMING_BYTES + len(versioned[VALUE_FIELD])
+                bytes_max -= FRAMING_BYTES if versioned is None else FRAMING_BYTES + stored_bytes(versioned)
                 if bytes_max < 0 and found:
                     return found
                 found.append(versioned)
@@ -98,6 +99,11 @@ class CachedStore:
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
         return self._fetch_in_chunks(self._engine.rows, keys)
 
+    def cache_pages(self, pages: Sequence[tuple[bytes, bytes]]) -> None:
+        """Publish (address, page) pairs that were read for the api."""
+        self._cache.add_pages(pages)
+        self._cache.fill((), ())
+
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         self._heartbeat()
         return self._engine.rows_in(start, end, limit)
@@ -112,6 +118,8 @@ class CachedStore:
         self._engine.write(changes, position, rows, events)
         if self._applied is not None and limits.TOKENS_KEY in changes:
             self._applied.record_tokens_change(position.applied_index)
+        if rows and (pages := [row for row in rows if PAGES < row < PAGES_END]):
+            self._cache.add_pages([(row[len(PAGES) :], page) for row in pages if (page := rows[row])])
         self._cache.write(changes, position)
         if self.tracked:
             self.tracked.update({key: changes[key] for key in changes.keys() & self.tracked.keys()})

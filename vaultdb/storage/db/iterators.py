@@ -138,6 +138,13 @@ class DatabaseView:
                 taken.append((key, stored))
             return taken, next(found, None) is None
 
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of one key, or None. This is fast only if the key exists."""
+        with self._translate_errors:
+            found = _seek(self._unlimited, key, b"", reverse=False)
+            self._unlimited.status()
+            return self._unlimited.value() if found == key else None
+
     def last(self, low: bytes, high: bytes) -> RawRow | None:
         """Return the last (key, value) pair in [low, high), or None if the range is empty."""
         with self._translate_errors:

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 
 from vaultdb import limits
 from vaultdb.kv.machine import Changes
+from vaultdb.kv.pages import data_bytes
 from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import DATA, decode
@@ -77,7 +78,8 @@ class KeyCount:
                 if versioned is None:
                     sample.pop(key_hash, None)
                 else:
-                    sample[key_hash] = (key[:NAME_BYTES_MAX], len(key) + len(versioned[VALUE_FIELD]))
+                    value_bytes = len(versioned[VALUE_FIELD]) if len(versioned) == 2 else data_bytes(versioned)
+                    sample[key_hash] = (key[:NAME_BYTES_MAX], len(key) + value_bytes)
         if len(sample) > SAMPLE_MAX:
             self._halve_sample()
 

@@ -187,7 +187,11 @@ class HistoryReader:
         self._read_ahead = ReadAhead()
 
     def _read_current(self, key: bytes) -> Versioned | None:
-        return self._engine.read([key])[0]
+        """Return a key's value. The history shows a collection as its summary, without the root."""
+        (found,) = self._engine.read([key])
+        if found is None or len(found) == 2:
+            return found
+        return found[:4] if any(found[2:4]) else found[:2]
 
     def _refuse(self, query: HistoryQuery, *, oldest: int = 0, is_busy: bool = False) -> None:
         """Reply without a result, because too many queries are running, or the revision is too old or too new."""

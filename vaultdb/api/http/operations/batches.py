@@ -76,6 +76,8 @@ def _plain(members: Members) -> list[BatchItem] | None:
         keys, values = _encoded(names, 1, limits.KEY_BYTES_MAX), _encoded(texts, 0, limits.VALUE_BYTES_MAX)
     except (ValueError, TypeError, LookupError):
         return None
+    if commands.has_summary(values):
+        return None
     written: list[commands.Command] = [(commands.PUT, [*pair]) for pair in zip(keys, values, strict=True)]
     return [*zip(repeat(commands.PUT), keys, repeat(None), written)]
 

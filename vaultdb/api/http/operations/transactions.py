@@ -161,7 +161,7 @@ def _operation_result(operation: commands.Op, answer: Any, revision: int) -> dic
     if kind == commands.GET:
         if answer is None:
             return {"key": key, "value": None, "revision": 0}
-        value, value_revision = answer
+        value, value_revision = answer[:2]
         return {"key": key, **value_fields(value), "revision": value_revision}
     if kind == commands.DELETE:
         return {"key": key, "deleted": answer}

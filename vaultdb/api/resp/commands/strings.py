@@ -13,9 +13,9 @@ from vaultdb.api.resp.command import KeyCommand, Planner
 from vaultdb.api.resp.commands.expiry import lifetime_ms
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, Reply, wrong_arity
-from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer, check_key_and_value
+from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer, check_key_and_value, string_of
 from vaultdb.kv import commands
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
 from vaultdb.runtime.clock import wall_ms
 
 _EXPIRY_OPTIONS = (b"EX", b"PX", b"EXAT", b"PXAT")
@@ -60,11 +60,11 @@ def _set_options(arguments: Arguments) -> _SetOptions:
 
 
 def _values(values: ReadValues) -> list[Reply]:
-    return [None if found is None else found[VALUE_FIELD] for found in values.found]
+    return [None if found is None or len(found) == COLLECTION_FIELDS else found[VALUE_FIELD] for found in values.found]
 
 
 def _plan_get(keys: Arguments) -> ReadPlan:
-    return ReadPlan(keys, lambda values: _values(values)[0])
+    return ReadPlan(keys, lambda values: string_of(values.found[0]))
 
 
 def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
@@ -85,7 +85,7 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     put = commands.op_put(key, value, ttl_ms=ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
     if returns_previous:
         get = commands.op_get(key)
-        return WritePlan(commands.txn(compares, [get, put], [get]), _previous_value)
+        return WritePlan(commands.txn([*compares, commands.compare_plain(key)], [get, put], [get]), _previous_value)
     return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None)
 
 
@@ -93,8 +93,7 @@ def _previous_value(result: WriteResult) -> Reply:
     """Return the key's previous value from the result of a transaction whose first operation read the key, or None if
     the key did not exist.
     """
-    found = result.op_results[0]
-    return None if found is None else found[VALUE_FIELD]
+    return string_of(result.op_results[0])
 
 
 def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -102,7 +101,7 @@ def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         return buffer.execute_plan(plan)
     key, value = arguments[:2]
     condition, returns_previous, *_ = _set_options(arguments)
-    previous = buffer.get(key)
+    previous = buffer.get(key) if returns_previous else buffer.peek(key)
     is_done = not condition or (previous is not None) == (condition == b"XX")
     if is_done:
         buffer.put(key, (previous or BufferedValue(b""))._replace(value=value))
@@ -138,7 +137,10 @@ def _plan_mset(arguments: Arguments) -> WritePlan:
 
 def _plan_getdel(arguments: Arguments) -> WritePlan:
     key = arguments[0]
-    return WritePlan(commands.txn([], [commands.op_get(key), commands.op_delete(key)]), _previous_value)
+    get = commands.op_get(key)
+    return WritePlan(
+        commands.txn([commands.compare_plain(key)], [get, commands.op_delete(key)], [get]), _previous_value
+    )
 
 
 def _getex(buffer: TxnBuffer, arguments: Arguments) -> Reply:

@@ -6,13 +6,15 @@ submits the job again. The result is a state-machine command that succeeds only 
 Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each missing
 key instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
 
+The pages of a collection never change, so a job always waits for those that it lacks.
+
 An undeclared key that a script both reads and writes counts twice towards the limit of 10,000. There is no extra cost
 for a key that is only overwritten with a plain SET, SETEX or MSET.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from vaultdb.api.auth.rights import Rights, message_key
 from vaultdb.api.resp.command import RedisCommand
@@ -46,6 +48,7 @@ from vaultdb.api.resp.replies import (
 )
 from vaultdb.api.resp.session import REDIS_VERSION
 from vaultdb.api.resp.txn.buffer import LogTimeNeeded, TxnBuffer
+from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.errors import Rejected
 from vaultdb.kv import commands
 
@@ -64,13 +67,10 @@ class JobExecutor:
     def __init__(self) -> None:
         self._sandbox = LuaSandbox(REDIS_VERSION)
 
-    def execute(self, job: ScriptJob) -> JobOutcome:
-        return self._run(job, _RunningJob(job))
-
-    def explore(self, job: ScriptJob, request_data: RequestData) -> ExploredKeys:
+    def execute(self, job: ScriptJob, request_data: RequestData | None = None) -> JobOutcome:
         running = _RunningJob(job, request_data)
-        self._run(job, running)
-        return ExploredKeys(list(running.keys_read))
+        outcome = self._run(job, running)
+        return ExploredKeys(list(running.keys_read)) if job.explores else outcome
 
     def _run(self, job: ScriptJob, running: _RunningJob) -> JobOutcome:
         limit = ReplyLimit()
@@ -106,17 +106,16 @@ class JobExecutor:
 class _RunningJob:
     """The state of a job during its execution."""
 
-    def __init__(self, job: ScriptJob, request_data: RequestData | None = None) -> None:
-        """With `request_data`, the job is a trial run that only finds out which keys its scripts use. It calls that
-        function for missing data instead of aborting.
-        """
+    def __init__(self, job: ScriptJob, request_data: RequestData | None) -> None:
+        self._explores = job.explores
         self._request_data = request_data
         self._found = dict(job.found)
         self.keys_read: dict[bytes, None] = {}
         """The keys that the job has read, in order. They are recorded only during a trial run, whose purpose is to find
         out which keys the job's scripts use.
         """
-        self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version)
+        loader = PageLoader(self._fetch_pages, pause=lambda: None)
+        self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version, loader)
         self._subscribers = dict(job.subscribers or {})
         if job.subscribers is not None:
             self.buffer.count_subscribers = self._count_subscribers
@@ -191,7 +190,7 @@ class _RunningJob:
                 if (plan := _blind_write(command, arguments)) is not None:
                     return self.buffer.execute_plan(plan)  # a second plan could differ, because it depends on the time
                 self._fetch(MissingData(keys=missing))
-            if self._request_data is not None:
+            if self._explores:
                 self.keys_read.update((key, None) for key in keys if key in self._found)
             return key_command.execute(arguments, self.buffer)
         except (CommandError, Rejected) as exception:
@@ -202,12 +201,18 @@ class _RunningJob:
             self._fetch(MissingData(channels=[channel]))
         return self._subscribers[channel]
 
+    def _fetch_pages(self, addresses: list[bytes]) -> Sequence[bytes]:
+        """Wait for pages. If the api process sends none, it has given up on the job, and ignores its outcome."""
+        if self._request_data is None or not (pages := self._request_data(MissingData(pages=addresses)).pages):
+            raise ScriptAborted
+        return pages
+
     def _fetch(self, missing: MissingData) -> None:
         """Handle data that the job needs but was not given. In a trial run, which only finds out the keys that a script
         uses, request the data from the api process. In an ordinary run, or if the request yields nothing, record what
         is missing and raise ScriptAborted.
         """
-        more = None if self._request_data is None else self._request_data(missing)
+        more = None if self._request_data is None or not self._explores else self._request_data(missing)
         if more is None or not (more.found or more.listed or more.subscribers):
             self.missing, self._request_data = missing, None
             raise ScriptAborted

@@ -44,6 +44,10 @@ class ScriptJob(NamedTuple):
     """Whether this is a trial run that only finds out which keys the job uses. Such a run does not abort when it lacks
     data: it sends MissingData, and waits for a message with that data. Its final outcome is ExploredKeys.
     """
+    pages: Sequence[bytes] = ()
+    """The pages that a waiting job has asked for. Any job waits for the pages of its collections, so a job with such
+    collections must be the only one that its process has been sent.
+    """
 
 
 class JobDone(NamedTuple):
@@ -74,14 +78,15 @@ class RunnerExit(NamedTuple):
 
 
 class MissingData(NamedTuple):
-    """The data that a job needs but was not given: keys, results of KEYS, the time by which keys expire, or subscriber
-    counts.
+    """The data that a job needs but was not given: keys, results of KEYS, the time by which keys expire, subscriber
+    counts, or the pages at some addresses.
     """
 
     keys: Sequence[bytes] = ()
     patterns: Sequence[bytes] = ()
     time: bool = False
     channels: Sequence[bytes] = ()
+    pages: Sequence[bytes] = ()
 
 
 class ExploredKeys(NamedTuple):

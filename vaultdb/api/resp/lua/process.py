@@ -111,8 +111,7 @@ def _serve(channel: _ApiConnection) -> NoReturn:
     """Execute jobs. Raises ConnectionError when the api process has closed the connection."""
     runner = JobExecutor()
     while True:
-        job = channel.next_job()
-        channel.send_outcome(runner.explore(job, channel.request_data) if job.explores else runner.execute(job))
+        channel.send_outcome(runner.execute(channel.next_job(), channel.request_data))
 
 
 def _confine() -> None:

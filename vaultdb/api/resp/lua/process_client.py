@@ -23,7 +23,6 @@ from vaultdb import limits
 from vaultdb.api.resp.lua.jobs import (
     CHECK,
     OUTCOMES,
-    ExploredKeys,
     JobDone,
     JobOutcome,
     JobRefused,
@@ -88,31 +87,28 @@ class ScriptProcess:
         if outcome.replies != [OK]:
             raise CommandError(outcome.replies[0][1:-2].decode(errors="replace"))
 
-    async def explore(
-        self, job: ScriptJob, fetch: Callable[[MissingData], Awaitable[ScriptJob]]
-    ) -> Sequence[bytes] | None:
-        """Return the keys that a job reads, or None if it was stopped.
+    async def execute_alone(self, job: ScriptJob, fetch: Callable[[MissingData], Awaitable[ScriptJob]]) -> JobOutcome:
+        """Execute a job that may wait for data: a trial run, or a job whose collections have pages.
 
         `fetch` must return a job without requests that carries the missing data. Its exceptions are passed on.
         """
         async with self._exploring:
-            while True:
-                (outcome,) = await self._explorations.execute([job._replace(explores=True)])
-                if isinstance(outcome, ExploredKeys):
-                    return outcome.keys
-                if not isinstance(outcome, MissingData):
-                    await self._abort_exploration()
-                    return None
+            (outcome,) = await self._explorations.execute([job])
+            while isinstance(outcome, MissingData) and (job.explores or outcome.pages):
                 try:
-                    job = await fetch(outcome)
+                    data = await fetch(outcome)
                 except Exception:
-                    await self._abort_exploration()
+                    await self._abort_waiting_job()
                     raise
+                (outcome,) = await self._explorations.execute([data])
+            if isinstance(outcome, JobRefused):
+                await self._abort_waiting_job()
+            elif isinstance(outcome, JobDone) and not outcome.replies:  # A new runner has taken the data for a job.
+                return JobRefused(_CRASHED)
+            return outcome
 
-    async def _abort_exploration(self) -> None:
-        """End the current trial run by sending it an empty job. Otherwise a script that is waiting for data would
-        mistake the next job for that data.
-        """
+    async def _abort_waiting_job(self) -> None:
+        """Send an empty job. Otherwise a script that is waiting for data would mistake the next job for that data."""
         await self._explorations.execute([_EMPTY_JOB])
 
     def close(self) -> None:

@@ -297,6 +297,7 @@ def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes,
         or max(key_sizes) > limits.KEY_BYTES_MAX
         or max(value_sizes) > limits.VALUE_BYTES_MAX
         or sum(key_sizes) + sum(value_sizes) > limits.COMMAND_BYTES_MAX
+        or commands.has_summary(values)
     ):
         return None
     return [*zip(keys, values, strict=True)]

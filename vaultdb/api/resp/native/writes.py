@@ -39,6 +39,8 @@ def _revision(result: WriteResult) -> Reply:
 
 def _op_reply(result: Reply) -> Reply:
     """Return the result of an operation as a reply, in which a decimal sum is a bulk string."""
+    if type(result) is list:  # a value and its revision, which more fields follow for a collection
+        return result[:2]
     return result.encode() if isinstance(result, str) else result
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain, islice
 from typing import NamedTuple
 
 from vaultdb import limits
@@ -17,10 +18,14 @@ from vaultdb.api.model.results import Versioned, WriteResult
 from vaultdb.api.resp.lua.jobs import JobDone, JobOutcome, MissingData, ScriptJob
 from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, ReplyLimit, error_reply
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, LogTimeNeeded, TxnBuffer
+from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.errors import Rejected
 from vaultdb.kv import commands
+from vaultdb.kv.pages import has_pages
+from vaultdb.kv.store import root_of
 from vaultdb.runtime.clock import wall_ms
+from vaultdb.runtime.loop_slices import STEP_ITEMS
 
 
 class RedisTxn(NamedTuple):
@@ -66,7 +71,7 @@ class TxnAttempt:
 
     __slots__ = (
         "callback", "conflicts", "found", "is_script", "keys", "listed", "log_ms", "now_ms", "read_level",
-        "reads_alone", "replies", "requests", "runs", "seed", "subscribers", "transaction",
+        "reads_alone", "replies", "requests", "restarts", "runs", "seed", "subscribers", "transaction",
     )  # fmt: skip
 
     def __init__(self, transaction: RedisTxn, callback: TxnCallback) -> None:
@@ -78,6 +83,8 @@ class TxnAttempt:
         """The calls as requests for the script process."""
         self.conflicts = 0
         """The number of earlier attempts that have failed because a key had changed."""
+        self.restarts = 0
+        """How often a collection has changed while the commands were being executed."""
         # A commit fails if it was computed from stale values, so the first attempt of a write can read this node's
         # local state.
         self.read_level = STALE if transaction.writes and not transaction.watched else transaction.level
@@ -109,6 +116,11 @@ class TxnAttempt:
         here until a fresh read confirms those values, and are sent only then. None if no replies are being held.
         """
 
+    @property
+    def has_pages(self) -> bool:
+        """Whether a key that was read is a collection with pages."""
+        return any(has_pages(root_of(found)) for found in self.found.values())
+
     def job(self, *, has_subscribers: bool) -> ScriptJob:
         transaction = self.transaction
         return ScriptJob(
@@ -117,18 +129,30 @@ class TxnAttempt:
             None if transaction.rights is None else (transaction.rights.read, transaction.rights.write),
         )  # fmt: skip
 
-    def execute(self, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
+    def execute(self, count_subscribers: Callable[[bytes], int], loader: PageLoader) -> JobOutcome:
         """Execute the calls on a buffer in this process, as the script process does for a job with scripts. Raises
         Rejected, or CommandError if the replies are too large.
         """
-        buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use)
+        buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use, loader)
         buffer.count_subscribers = count_subscribers
         limit = ReplyLimit()
         try:
-            replies = [limit.check(_execute_call(call, buffer)) for call in self.transaction.calls]
+            replies = [_checked(_execute_call(call, buffer), limit, loader) for call in self.transaction.calls]
             return JobDone(replies, buffer.commit_command())
         except LogTimeNeeded:
             return MissingData(time=True)
+
+
+def _checked(reply: Reply, limit: ReplyLimit, loader: PageLoader) -> Reply:
+    """Return a reply after charging it to `limit`. A long one is measured in steps."""
+    loader.checkpoint()
+    if not isinstance(reply, (list, dict)):
+        return limit.check(reply)
+    parts = chain(reply, reply.values()) if isinstance(reply, dict) else iter(reply)
+    while step := [*islice(parts, STEP_ITEMS)]:
+        limit.check(step)
+        loader.checkpoint()
+    return reply
 
 
 def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:

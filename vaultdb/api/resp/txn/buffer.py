@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import message_key
@@ -15,12 +16,20 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
 from vaultdb.api.resp.arguments import parse_integer
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
-from vaultdb.api.resp.replies import OVERFLOW, CommandError, Reply
+from vaultdb.api.resp.replies import OVERFLOW, WRONG_TYPE, CommandError, Reply
+from vaultdb.api.resp.txn import pages
+from vaultdb.api.resp.txn.staging import checked_commit
+from vaultdb.btree.collection import Collection
 from vaultdb.kv import commands, hashes
-from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST
+from vaultdb.kv.pages import MARKER, Summary, parse_summary
+from vaultdb.kv.store import COLLECTION_FIELDS, REVISION_FIELD, VALUE_FIELD, root_of
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_COLLECTIONS, FIRST
 
 TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} bytes)"
+_NOT_UPGRADED = (
+    "ERR lists, sets, sorted sets, streams and hashes above 1 MiB are not available until the cluster is upgraded; run"
+    " `vaultdb cluster upgrade` once all nodes have this release"
+)
 
 
 class LogTimeNeeded(Exception):
@@ -57,10 +66,11 @@ class TxnBuffer:
         wall_ms: int,
         log_ms: int | None = None,
         commands_version: int = FIRST.commands,
+        loader: pages.PageLoader | None = None,
     ) -> None:
         """`found` holds the values that were read. `log_ms` is a reading of the replicated clock by which keys expire,
         and may be slightly behind that clock. It is needed only if one of the values has a ttl. `commands_version` is
-        the version of the command format that the cluster uses.
+        the version of the command format that the cluster uses. Without a `loader`, collections have only cached pages.
         """
         self.wall_ms = wall_ms
         self._found = found
@@ -75,6 +85,9 @@ class TxnBuffer:
         """A cache of decoded hashes, with None for values that are not hashes."""
         self._unencoded: dict[bytes, hashes.RedisHash] = {}
         """Changed hashes, whose values in `_changes` are out of date. They are encoded when the value is needed."""
+        self._loader = loader or pages.PageLoader()
+        self._collections: dict[bytes, Collection] = {}
+        """The collections that have been decoded or changed. Their values in `_changes` are out of date."""
 
     def has_key(self, key: bytes) -> bool:
         """Return whether the transaction has read or written the key. If not, the key's value is unknown, and the only
@@ -83,29 +96,83 @@ class TxnBuffer:
         return key in self._found or key in self._changes
 
     def get(self, key: bytes) -> BufferedValue | None:
+        """Return a plain value. Raises CommandError for a collection."""
+        if self.is_collection(key):
+            raise CommandError(WRONG_TYPE)
         item = self.peek(key)
         if item is not None and key in self._unencoded:
             item = self._changes[key] = item._replace(value=hashes.encode_hash(self._unencoded.pop(key).fields))
         return item
 
     def peek(self, key: bytes) -> BufferedValue | None:
-        """Like `get`, but cheaper, for callers that need only the key's existence or expiry. If the key is a hash that
-        was changed, the returned value may be out of date.
+        """Like `get`, but cheaper, for callers that need only the key's existence or expiry. It works for all types,
+        but the returned value may be out of date.
         """
         if key in self._changes:
             return self._changes[key]
         found = self._found[key]
-        return None if found is None else BufferedValue(found[VALUE_FIELD], 0, *found[2:])
+        return None if found is None else BufferedValue(found[VALUE_FIELD], 0, *found[2:4])
 
     def value(self, key: bytes) -> bytes | None:
         item = self.get(key) if key in self._changes else self._found[key]
-        return None if item is None else item[VALUE_FIELD]
+        return string_of(item)
+
+    def is_collection(self, key: bytes) -> bool:
+        if key in self._changes and key not in self._renewed:
+            return key in self._collections
+        return len(self._found[key] or ()) == COLLECTION_FIELDS
+
+    def summary(self, key: bytes) -> Summary | None:
+        """Return the type and size of a collection, or None for any other key. This needs neither root nor pages."""
+        if (known := self._collections.get(key)) is not None:
+            return _summary_of(known)
+        item = self.peek(key)
+        return parse_summary(item.value) if item is not None and self.is_collection(key) else None
+
+    def collection(self, key: bytes) -> Collection | None:
+        """Return the key's collection, or None if the key is missing or has a plain value. Changes to it take effect
+        only with `put_collection`, so a handler that fails changes nothing.
+        """
+        if key not in self._collections:
+            if not self.is_collection(key):
+                return None
+            self._collections[key] = pages.open_collection(root_of(self._found[key]), self._loader)
+        return self._collections[key].fork()
+
+    def new_collection(self, kind: str) -> Collection:
+        """Return an empty collection that is not stored yet."""
+        return pages.new_collection(kind, self._loader)
+
+    def require_collections(self) -> None:
+        """Raise CommandError unless the cluster's command format has collections."""
+        if self._commands_version < COMMANDS_WITH_COLLECTIONS:
+            raise CommandError(_NOT_UPGRADED)
+
+    def put_collection(self, key: bytes, changed: Collection, expiry: BufferedValue | None = None) -> None:
+        """Store a collection in place of any value, or delete the key if it is empty. The key keeps its ttl or lease,
+        unless `expiry` is given. A collection that came from another key must be deleted there. Raises CommandError.
+        """
+        self.require_collections()
+        if changed.is_empty:
+            self.delete(key)
+        else:
+            self._record_change(key, expiry or self.peek(key) or BufferedValue(b""))
+            self._collections[key] = changed
+
+    def copy(self, source: bytes, target: bytes) -> None:
+        """Copy a key of any type with its ttl, if it exists. Raises CommandError if it is too large."""
+        if (original := self.collection(source)) is not None:
+            self.put_collection(target, pages.copy_collection(original), self.peek(source))
+        elif (item := self.get(source)) is not None:
+            self.put(target, item)
 
     def hash(self, key: bytes) -> hashes.RedisHash | None:
         """Return the key's hash, which is empty if the key is missing, or None if the value is not a hash. Call
         `put_hash` after changing it.
         """
         if key not in self._hashes:
+            if self.is_collection(key):
+                return None
             value = self.value(key)
             if value is None:
                 self._hashes[key] = hashes.RedisHash({})
@@ -140,6 +207,7 @@ class TxnBuffer:
         self._renewed.discard(key)
         self._hashes.pop(key, None)
         self._unencoded.pop(key, None)
+        self._collections.pop(key, None)
 
     def expire(self, key: bytes, item: BufferedValue, ttl_ms: int) -> None:
         """Give an existing key a new ttl. 0 removes its ttl."""
@@ -171,15 +239,23 @@ class TxnBuffer:
             return plan.reply_from_results([self._execute_operation(commands.GET, key) for key in plan.keys])
         if type(plan.command) is commands.Txn:
             _, compares, _, otherwise = plan.command
-            if not all((self.get(key) is not None) is exists for key, _, _, exists in compares):
+            if not all(map(self._holds, compares)):
                 return plan.make_reply(
                     WriteResult(0, 0, body=[False, [self._execute_operation(*op) for op in otherwise]])
                 )
         return plan.reply_from_results([self._execute_operation(*op) for op in plan.operations()])
 
+    def _holds(self, compare: commands.Compare) -> bool:
+        """Evaluate one of the two comparisons that plans use: `compare_exists` and `compare_plain`."""
+        if compare.target == commands.EXISTS:
+            return (self.peek(compare.key) is not None) is compare.operand
+        return not self.is_collection(compare.key)
+
     def _execute_operation(self, kind: int, key: bytes, *operands: Any) -> Any:
         """Execute one operation of a transaction, and return its result."""
         if kind == commands.GET:
+            if self.is_collection(key):
+                return [MARKER, 0, 0, 0, b""]
             value = self.value(key)
             return None if value is None else [value, 0]
         if kind == commands.DELETE:
@@ -200,18 +276,29 @@ class TxnBuffer:
 
     def commit_command(self) -> commands.Txn | None:
         """Return a command that applies the changes if no key that was read has changed since, or None if there are no
-        changes. Raises LogTimeNeeded or TooLarge.
+        changes. It may need staging. Raises LogTimeNeeded, TooLarge or CommandError.
         """
         ops: list[commands.Op] = []
-        for key in self._changes:
-            item = self.get(key)
+        for key, item in self._changes.items():
             if item is not None and key in self._renewed and self._commands_version >= COMMANDS_WITH_AUTHORS:
                 ops.append(commands.op_expire(key, item.ttl_ms))
             elif item is not None:
-                ops.append(commands.op_put(key, item.value, ttl_ms=self.ttl_ms(item) or 0, lease=item.lease))
+                ops += self._write_operations(key, item)
             elif key not in self._found or self._found[key] is not None:
                 ops.append((commands.DELETE, key))
-        return commands.txn(self.compares(), ops) if ops else None
+        return checked_commit(self.compares(), ops) if ops else None
+
+    def _write_operations(self, key: bytes, item: BufferedValue) -> list[commands.Op]:
+        if (changed := self._collections.get(key)) is not None:
+            root, pages_op = pages.encode_changes(key, changed)
+            store = commands.StoreOp(commands.STORE, key, _summary_of(changed).packed(crc32(root)), root, *item[1:])
+            return [store] if pages_op is None else [store, pages_op]
+        value = self.value(key) or b""
+        if item.deadline_ms and self._commands_version >= COMMANDS_WITH_COLLECTIONS:
+            check_key_and_value(key, value)
+            return [commands.StoreOp(commands.STORE, key, value, b"", *item[1:])]
+        # Older formats can only put the remaining ttl again, which postpones the expiry by the time of the commit.
+        return [commands.op_put(key, value, ttl_ms=self.ttl_ms(item) or 0, lease=item.lease)]
 
     def compares(self) -> list[commands.Compare]:
         """Return comparisons that hold if every key is still as it was read."""
@@ -240,10 +327,22 @@ class CommandCall(NamedTuple):
     """A command in MULTI that uses no keys has `before` or `after` instead of `execute`. EXEC calls `before` ahead of
     the transaction, and `after` once it has succeeded. Both raise CommandError or Rejected.
     """
+    is_for_collections: bool = False
+
+
+def _summary_of(collection: Collection) -> Summary:
+    return Summary(collection.kind, len(collection), collection.size_bytes)
+
+
+def string_of(found: Versioned | None) -> bytes | None:
+    """Return a value for a string command. Raises CommandError for a collection."""
+    if found is not None and len(found) == COLLECTION_FIELDS:
+        raise CommandError(WRONG_TYPE)
+    return None if found is None else found[VALUE_FIELD]
 
 
 def state_of(found: Versioned | None) -> KeyState:
-    return (0,) if found is None else tuple(found[REVISION_FIELD:])
+    return (0,) if found is None else tuple(found[REVISION_FIELD:4])
 
 
 def compare_state(key: bytes, state: KeyState, commands_version: int) -> commands.Compare:
@@ -262,6 +361,8 @@ def check_key_and_value(key: bytes, value: bytes) -> None:
     commands.check_key(key)
     if len(value) > limits.VALUE_BYTES_MAX:
         raise CommandError(TOO_LONG)
+    if value.startswith(MARKER):
+        raise commands.summary_refusal(key)
 
 
 def is_consistent_snapshot(parts: Sequence[ReadValues]) -> bool:

@@ -52,6 +52,9 @@ class TxnSession(Protocol):
     @property
     def level(self) -> ConsistencyLevel: ...
 
+    @property
+    def collection_level(self) -> ConsistencyLevel: ...
+
 
 class TxnCoordinator:
     """The entry point for the transactions of all connections of a node."""
@@ -171,6 +174,8 @@ def _make_transaction(
         commands.check_key(key)
     writes = any(call.writes for call in calls)
     level = LINEARIZABLE if writes or watched else session.level
+    if level is not LINEARIZABLE and any(call.is_for_collections for call in calls):
+        level = session.collection_level
     principal = None if session.login is None else session.login.principal
     rights = None if principal is None else principal.rights
     if writes and principal is not None:

@@ -8,13 +8,17 @@ passes all scripts to the script process, and one command commits all attempts w
 
 A script that reads an undeclared key runs again with that key. If that happens several times, the script is explored
 (lua/executor.py), so that the number of runs does not grow with the number of keys.
+
+An attempt that has to wait for pages or for time (execution.py), or to stage its changes, leaves its round. If a page
+has been replaced meanwhile, the attempt starts again, and finally reads from a view that no writer can disturb.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Coroutine, Iterable, Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 from vaultdb import limits
@@ -37,8 +41,12 @@ from vaultdb.api.resp.txn.attempt import (
 )
 from vaultdb.api.resp.txn.buffer import is_consistent_snapshot, state_of
 from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN, Committer
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.api.resp.txn.execution import CollectionChanged, Execution
+from vaultdb.api.resp.txn.staging import needs_staging, stage
+from vaultdb.kv.commands import Txn
+from vaultdb.kv.store import stored_bytes
 
+_RESTARTS_BEFORE_VIEW = 2
 _RUNS_PER_EXPLORATION = 5
 """If a script keeps using keys that were not read in advance, every this many reruns one is made a trial run, which
 fetches keys on demand and so finds all of them. The other reruns abort at the first missing key, but they are batched
@@ -114,16 +122,67 @@ class OptimisticExecutor:
         found = iter([one for part in parts for one in part.found])
         attempts = [attempt for attempt in attempts if not self._store_values(attempt, found, parts)]
         self._commits.propose()
+        alone = [one for one in attempts if (is_script or one.restarts >= _RESTARTS_BEFORE_VIEW) and one.has_pages]
+        for attempt in alone:
+            attempts.remove(attempt)
+            self._spawn(self._await_outcome(attempt, self._execute_alone(attempt), parts))
         if is_script and attempts:
             outcomes: Sequence[JobOutcome | None] = await self._script_process.execute([*map(self._job, attempts)])
         else:
             outcomes = [None] * len(attempts)
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             try:
-                self._handle_outcome(attempt, outcome or attempt.execute(self._count_subscribers), parts)
+                started = outcome or Execution(attempt).start(self._count_subscribers)
+                if isinstance(started, tuple):
+                    self._handle_outcome(attempt, started, parts)
+                else:
+                    self._spawn(self._await_outcome(attempt, started, parts))
             except Exception as error:  # noqa: BLE001  one client's bug must not hold up the others
                 attempt.callback(error)
         self._commits.propose()
+
+    async def _await_outcome(
+        self, attempt: TxnAttempt, outcome: Awaitable[JobOutcome], parts: list[ReadValues]
+    ) -> None:
+        """Continue an attempt that has left its round."""
+        try:
+            self._handle_outcome(attempt, await outcome, parts)
+        except CollectionChanged:
+            self._restart(attempt)
+        except Exception as error:  # noqa: BLE001  it is passed to the client
+            attempt.callback(error)
+        self._commits.propose()
+
+    async def _execute_alone(self, attempt: TxnAttempt) -> JobOutcome:
+        """Execute an attempt that needs a view, or whose scripts may wait for pages."""
+        execution = Execution(attempt)
+
+        async def fetch(missing: MissingData) -> ScriptJob:
+            return job._replace(requests=[], found={}, listed={}, pages=await execution.fetch(missing.pages))
+
+        with closing(execution.reader) as reader:
+            if attempt.restarts >= _RESTARTS_BEFORE_VIEW:
+                attempt.found = dict(zip(attempt.found, await reader.open_view(attempt.read_level), strict=True))
+                if _has_watched_change(attempt):
+                    raise CollectionChanged
+            if attempt.is_script:
+                job = self._job(attempt)
+                return await self._script_process.execute_alone(job, fetch)
+            started = execution.start(self._count_subscribers)
+            return started if isinstance(started, tuple) else await started
+
+    def _restart(self, attempt: TxnAttempt) -> None:
+        """Execute an attempt again, because a collection has changed before its commit was proposed."""
+        attempt.restarts += 1
+        transaction = attempt.transaction
+        if attempt.restarts > ATTEMPTS_MAX:
+            attempt.callback(CommandError(f"{TRY_AGAIN} other writes kept changing the keys; nothing was changed"))
+        elif transaction.writes and transaction.idempotency_key is None:
+            self._commits.retry(attempt)
+        else:  # Counting a conflict would skip an idempotency key, under which an earlier request may have succeeded.
+            attempt.read_level = transaction.level
+            attempt.reset()
+            self._schedule(attempt)
 
     def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
         """Store the values that were read for a transaction attempt. Return True if the attempt need not be executed:
@@ -131,8 +190,7 @@ class OptimisticExecutor:
         computed its replies.
         """
         before, attempt.found = attempt.found, dict(zip(attempt.keys, values, strict=False))
-        watched = attempt.transaction.watched
-        if watched and any(state_of(attempt.found[key]) != state for key, state in watched.items()):
+        if attempt.transaction.watched and _has_watched_change(attempt):
             attempt.callback(TxnResult(None))
             return True
         if attempt.replies is None or any(state_of(before[key]) != state_of(attempt.found[key]) for key in before):
@@ -150,6 +208,8 @@ class OptimisticExecutor:
             attempt.callback(CommandError(outcome.reason))
         elif isinstance(outcome, MissingData):
             self._spawn(self._fetch_and_rerun(attempt, outcome))
+        elif outcome.command is not None and needs_staging(outcome.command):
+            self._spawn(self._await_outcome(attempt, _staged(attempt, outcome.replies, outcome.command), parts))
         elif outcome.command is not None or attempt.transaction.idempotency_key is not None:
             self._commits.add(attempt, outcome.replies, outcome.command or validation_command(attempt))
         elif attempt.read_level is not attempt.transaction.level:
@@ -222,14 +282,16 @@ class OptimisticExecutor:
         """Find all keys that the attempt's scripts read, by a trial run that fetches keys on demand. Stale reads
         suffice, because the keys are read again before the scripts run for real.
         """
-        job = self._job(attempt)
+        job, execution = self._job(attempt), Execution(attempt)
         remaining_bytes = limits.REDIS_ANSWER_BYTES_MAX
 
         async def fetch(missing: MissingData) -> ScriptJob:
             nonlocal remaining_bytes
+            if missing.pages:
+                return job._replace(requests=[], found={}, listed={}, pages=await execution.fetch(missing.pages))
             keys = await self._resolve_missing(attempt, missing)
             values = [one for part in await read_all(attempt.transaction.node, keys, STALE) for one in part.found]
-            remaining_bytes -= sum([len(one[VALUE_FIELD]) for one in values if one is not None])
+            remaining_bytes -= sum([stored_bytes(one) for one in values if one is not None])
             if remaining_bytes < 0:
                 raise CommandError(_TOO_LARGE)
             found = dict(zip(keys, values, strict=True))
@@ -238,8 +300,21 @@ class OptimisticExecutor:
             subscribers = {channel: attempt.subscribers[channel] for channel in missing.channels}
             return job._replace(requests=[], found=found, listed=listed, subscribers=subscribers)
 
-        read = await self._script_process.explore(job, fetch)
-        attempt.keys = list(dict.fromkeys([*attempt.transaction.keys, *(attempt.found if read is None else read)]))
+        outcome = None
+        with suppress(CollectionChanged):
+            outcome = await self._script_process.execute_alone(job._replace(explores=True), fetch)
+        read = outcome.keys if isinstance(outcome, ExploredKeys) else attempt.found
+        attempt.keys = list(dict.fromkeys([*attempt.transaction.keys, *read]))
+
+
+def _has_watched_change(attempt: TxnAttempt) -> bool:
+    return any(state_of(attempt.found[key]) != state for key, state in attempt.transaction.watched.items())
+
+
+async def _staged(attempt: TxnAttempt, replies: list[Reply], command: Txn) -> JobDone:
+    if (rest := await stage(attempt.transaction.node, command)) is None:
+        raise CollectionChanged
+    return JobDone(replies, rest)
 
 
 def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
@@ -263,7 +338,7 @@ async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLev
     reply.
     """
     parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX)
-    sizes_bytes = [0 if found is None else len(found[VALUE_FIELD]) for part in parts for found in part.found]
+    sizes_bytes = [0 if found is None else stored_bytes(found) for part in parts for found in part.found]
     if len(sizes_bytes) < len(keys) or sum(sizes_bytes) > limits.REDIS_ANSWER_BYTES_MAX:
         raise CommandError(_TOO_LARGE)
     return parts

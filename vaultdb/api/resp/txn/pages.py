@@ -1,0 +1,156 @@
+"""Gives the collections of a transaction their pages, and turns their changes into operations. This module does no
+I/O. kv/pages.py describes the stored form.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from typing import NoReturn, cast
+
+from vaultdb import limits
+from vaultdb.api.resp.replies import CommandError
+from vaultdb.btree.collection import Collection
+from vaultdb.btree.pages import Page, decode_page, encode_page
+from vaultdb.btree.tree import Tree
+from vaultdb.kv import commands
+from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, STAMP_BYTES, unpack_page
+
+CHANGE_TOO_LARGE = (
+    f"ERR the change would rewrite more than the limit of {limits.COLLECTION_CHANGE_BYTES_MAX} bytes of collections;"
+    " change fewer elements at a time"
+)
+_SHORT_STEPS = 24
+"""Work of up to this many checkpoints is a small request, which is never interrupted."""
+_FETCH_PAGES = 32
+_DECODED_PAGE_BYTES, _DECODED_ELEMENT_BYTES = 500, 100
+"""Estimates of the memory that Python objects add to a page, and to each of its elements."""
+
+
+class TransactionNeeded(Exception):
+    """A read needs a page that is not cached, or takes long. It must run as a transaction, which can be suspended."""
+
+
+class PageCache:
+    """The most recently used pages, decoded, by their address."""
+
+    def __init__(self) -> None:
+        self._pages: OrderedDict[bytes, tuple[Page, int]] = OrderedDict()
+        self.size_bytes = 0
+
+    def get(self, address: bytes) -> Page | None:
+        if (cached := self._pages.get(address)) is None:
+            return None
+        self._pages.move_to_end(address)
+        return cached[0]
+
+    def add(self, address: bytes, page: Page, stored_bytes: int) -> None:
+        self.discard(address)
+        size_bytes = stored_bytes + _DECODED_PAGE_BYTES + _DECODED_ELEMENT_BYTES * len(page.keys)
+        self._pages[address] = page, size_bytes
+        self.size_bytes += size_bytes
+        while self.size_bytes > limits.PAGE_CACHE_BYTES_MAX:
+            self.size_bytes -= self._pages.popitem(last=False)[1][1]
+
+    def discard(self, address: bytes) -> None:
+        if (cached := self._pages.pop(address, None)) is not None:
+            self.size_bytes -= cached[1]
+
+
+CACHE = PageCache()
+"""The cache of this process. All clients can share it, because an address is found only through its key's root."""
+
+
+def _cannot_wait(*_: object) -> NoReturn:
+    raise TransactionNeeded
+
+
+class PageLoader:
+    """Loads pages for one execution of a transaction."""
+
+    __slots__ = ("_fetch", "_pause", "_steps")
+
+    def __init__(
+        self, fetch: Callable[[list[bytes]], Sequence[bytes]] = _cannot_wait, pause: Callable[[], None] = _cannot_wait
+    ) -> None:
+        """`fetch` returns the stored pages at some addresses. `pause` lets other work run if the time slice is over."""
+        self._fetch, self._pause, self._steps = fetch, pause, 0
+
+    def checkpoint(self) -> None:
+        self._steps += 1
+        if self._steps > _SHORT_STEPS:
+            self._pause()
+
+    def load(self, collection: bytes, names: Sequence[bytes]) -> list[Page]:
+        self._steps += len(names) - 1
+        self.checkpoint()
+        pages = [CACHE.get(collection + name) for name in names]
+        if None in pages:
+            missing = [at for at, page in enumerate(pages) if page is None]
+            for first in range(0, len(missing), _FETCH_PAGES):
+                part = missing[first : first + _FETCH_PAGES]
+                for at, stored in zip(part, self._fetch([collection + names[at] for at in part]), strict=True):
+                    page = pages[at] = decode_page(names[at], stored)
+                    CACHE.add(collection + names[at], page, len(stored))
+                    self.checkpoint()
+        return cast("list[Page]", pages)
+
+
+class _Source:
+    """The PageSource of one collection. Until a copy is stored, it reads the pages of its `origin`."""
+
+    __slots__ = ("checkpoint", "id", "loader", "origin")
+
+    def __init__(self, loader: PageLoader, stored_id: bytes = b"", origin: bytes = b"") -> None:
+        self.loader, self.checkpoint = loader, loader.checkpoint
+        self.id = stored_id or os.urandom(ID_BYTES)
+        self.origin = origin or self.id
+
+    def load(self, names: Sequence[bytes], /) -> list[Page]:
+        return self.loader.load(self.origin, names)
+
+
+def new_collection(kind: str, loader: PageLoader) -> Collection:
+    return Collection.new(kind, _Source(loader))
+
+
+def open_collection(root: bytes, loader: PageLoader) -> Collection:
+    return Collection.decode(root[ID_BYTES:], _Source(loader, root[:ID_BYTES]))
+
+
+def copy_collection(original: Collection) -> Collection:
+    """Return a collection with the same elements and a new id. Raises CommandError if it is too large."""
+    if original.size_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
+        raise CommandError(CHANGE_TOO_LARGE)
+    old = cast(_Source, original.source)
+    source = _Source(old.loader, origin=old.origin)
+    return Collection(original.kind, source, original.meta, [Tree(tree.root, source) for tree in original.trees])
+
+
+def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.PagesOp | None]:
+    """Return a collection's new root, and the operation that changes its pages, if any. The new pages are cached."""
+    source, stamp, numbers = cast(_Source, collection.source), os.urandom(STAMP_BYTES), count()
+    top, written, freed, detached = collection.changes(lambda: stamp + next(numbers).to_bytes(NAME_BYTES - STAMP_BYTES))
+    flat: list[bytes] = []
+    for name, stored, page in written:
+        source.checkpoint()
+        CACHE.add(source.id + name, page, len(stored))
+        flat += name, stored
+    if source.origin != source.id:
+        referenced = {name for stored in (top, *flat[1::2]) for name in unpack_page(stored)[0]}
+        flat += _subtrees(source, sorted(referenced.difference(flat[::2])))
+        stamp, freed, detached = b"", [], []
+    for name in freed:
+        CACHE.discard(source.id + name)
+    operation = commands.PagesOp(commands.PAGES, key, source.id, stamp, flat, b"".join(freed), b"".join(detached))
+    return source.id + top, operation if flat or freed or detached else None
+
+
+def _subtrees(source: _Source, names: list[bytes]) -> Iterator[bytes]:
+    """Yield the name and then the stored form of each of these pages, and of all pages below them."""
+    for page in source.load(names):
+        yield from (page.name, encode_page(page))
+        if page.height:
+            yield from _subtrees(source, page.values)
