@@ -270,6 +270,22 @@ class Page(StateReply, tag=22):
     """With `more`, the start of the remaining range, or with REVERSE its end."""
 
 
+class ReadPages(StateQuery, tag=34):
+    """Asks for pages of collections by their addresses, from a view or, if `view` is 0, from the current state."""
+
+    view: int
+    are_keys: bool
+    """Whether the names are data keys instead. They are always read from a view, which is opened if `view` is 0."""
+    names: list[bytes]
+
+
+class PagesReply(Numbered, tag=35):
+    view: int
+    """The view that was read, 0, NO_VIEW or BUSY_VIEWS."""
+    found: list[Any]
+    """A page, a `Versioned` or None for each of the first names."""
+
+
 class Release(Message, tag=23):
     """Releases a view. There is no reply."""
 
@@ -352,7 +368,18 @@ class DigestReply(StateReply, tag=15):
 
 ApiToConsensus = Propose | ReadIndex | Admin | Status | RollLog
 ApiToStorage = (
-    Read | Scan | Release | PollChanges | HistoryQuery | Usage | Disk | Compact | Digest | Checkpoint | Status
+    Read
+    | ReadPages
+    | Scan
+    | Release
+    | PollChanges
+    | HistoryQuery
+    | Usage
+    | Disk
+    | Compact
+    | Digest
+    | Checkpoint
+    | Status
 )
 StorageToConsensus = Subscribe | Applied | CheckpointReply
 ConsensusToStorage = Entries | Install | Checkpoint
@@ -364,6 +391,7 @@ ToApi = (
     | Document
     | Values
     | Page
+    | PagesReply
     | Changes
     | HistoryReply
     | DigestReply

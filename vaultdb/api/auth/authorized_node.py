@@ -27,7 +27,7 @@ from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.node import Node
+from vaultdb.api.model.node import Node, PageReader
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
 from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, RangePage, Row, ScanEncoder, ScanSpec
@@ -203,6 +203,12 @@ class AuthorizedNode(AwaitableKeys):
             self._node.propose(allowed_commands, merge_refusals, allowed_idempotency_keys, queued=queued, by=by)
         else:
             asyncio.get_running_loop().call_soon(merge_refusals, [])
+
+    def page_reader(self, keys: Sequence[bytes]) -> PageReader:
+        """The right to read a key covers its pages, which do not count towards the token's limits."""
+        for key in keys:
+            self._rights.check_read(key)
+        return self._node.page_reader(keys)
 
     async def log_time_ms(self) -> int:
         return await self._node.log_time_ms()

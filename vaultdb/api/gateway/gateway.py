@@ -23,6 +23,7 @@ from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
 from vaultdb.api.gateway.ipc.channel import IpcChannel, IpcTransport, MakeRequest, PendingMessage
 from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.pages import StoredPages
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.scans.scanner import Scanner
 from vaultdb.api.gateway.scans.views import ViewRegistry
@@ -124,6 +125,7 @@ class Gateway(AwaitableKeys):
         )
         self.read_cached = self._reads.read_cached
         """Implements `KeyAccess.read_cached`. It is the bound method itself, to save a call on the hottest path."""
+        self._page_cache = None if cache is None else CacheReader(cache.memory, of_pages=True)
         self.readiness = self._reads.readiness
         self._views = views = ViewRegistry(self._storage, self._reads, counters)
         self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
@@ -177,6 +179,10 @@ class Gateway(AwaitableKeys):
         else:
             outcomes: list[WriteOutcome] = [make_error() for _ in commands]
             self._loop.call_soon(callback, outcomes)
+
+    def page_reader(self, keys: Sequence[bytes]) -> StoredPages:
+        self._check_open()
+        return StoredPages(self._storage, self._reads, self._page_cache, self._timeout_ns, keys)
 
     async def revision(self) -> int:
         """Return a revision at least as high as that of every write acknowledged before the call. Raises Rejected."""

@@ -28,6 +28,7 @@ from vaultdb.api.model.results import (
     ReadIndex,
     ReadResult,
     ReadValues,
+    Versioned,
     WriteOutcome,
     WriteResult,
 )
@@ -37,7 +38,7 @@ from vaultdb.api.model.watches import ChangesReply, OpenWatch, WatchEncoder, Wat
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import stored_bytes
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
@@ -119,6 +120,27 @@ class RangeReader(Protocol):
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> OpenScan: ...
 
 
+class PageReader(Protocol):
+    """Reads the pages of the collections (kv/pages.py) under some keys. Its coroutines raise Rejected."""
+
+    @property
+    def has_view(self) -> bool: ...
+
+    def cached(self, addresses: Sequence[bytes]) -> list[bytes | None]:
+        """Return each page that is in the node's cache, and None for the others."""
+        ...
+
+    async def fetch(self, addresses: Sequence[bytes]) -> list[bytes | None]:
+        """Return each page from storage, or None if it does not exist."""
+        ...
+
+    async def open_view(self, level: ConsistencyLevel) -> list[Versioned | None]:
+        """Return the current values of the keys, and keep their pages readable until `close`."""
+        ...
+
+    def close(self) -> None: ...
+
+
 class Node(KeyAccess, Administration, Protocol):
     """All operations of a node. The methods that are not in `KeyAccess` may raise Rejected, or Unknown for a change
     that may have taken effect.
@@ -132,6 +154,8 @@ class Node(KeyAccess, Administration, Protocol):
 
     @property
     def scans(self) -> RangeReader: ...
+
+    def page_reader(self, keys: Sequence[bytes]) -> PageReader: ...
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
         """Read an earlier value of a key, its versions, or the differences or changes between two revisions."""
@@ -270,5 +294,5 @@ async def read_parts(
             next_level = ConsistencyLevel("session", min_revision=values.revision)
         parts.append(values)
         count += len(values.found)
-        size_bytes += sum([len(found[VALUE_FIELD]) for found in values.found if found is not None])
+        size_bytes += sum([stored_bytes(found) for found in values.found if found is not None])
     return parts

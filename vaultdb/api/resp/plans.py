@@ -24,8 +24,8 @@ class ReadPlan(NamedTuple):
     level: ConsistencyLevel | None = None
     """The consistency level of the read, or None to use the connection's level."""
     needs_pages: bool = False
-    """Whether the command may read a collection. The plan then serves only for cached values, and `make_reply` may raise
-    TransactionNeeded. In all other cases, the command runs as a transaction.
+    """Whether the command may read a collection. The plan then serves only for cached values, and `make_reply` may
+    raise TransactionNeeded. In all other cases, the command runs as a transaction.
     """
 
     @property

@@ -12,6 +12,7 @@ from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.history.reader import HistoryReader
 from vaultdb.storage.integrity.digest import DigestQueue
+from vaultdb.storage.reads.pages import read_pages
 from vaultdb.storage.reads.polls import HistoryPolls
 from vaultdb.storage.reads.scans import ScanScheduler
 from vaultdb.storage.reads.usage import UsageReader
@@ -44,6 +45,8 @@ class ReadDispatcher:
         keep about `pinned_bytes_max` of memtables in memory, and are dropped while `has_free_space` returns False.
         """
         self._machine = machine
+        self._store = store
+        self._reply = reply
         self._history = engine.history
         self._counters = counters
         self._scheduler = scheduler
@@ -143,6 +146,8 @@ class ReadDispatcher:
         match request:
             case ipc.Read():
                 self._values.begin(request)
+            case ipc.ReadPages():
+                self._reply(read_pages(request, self._store, self._scans, now_ns))
             case ipc.Scan():
                 self._scans.begin(request, now_ns)
             case ipc.HistoryQuery():

@@ -210,6 +210,20 @@ class ScanScheduler:
             saved.scans += 1
         self._running.append(_RunningScan(scan, self._engine.view(scan.end) if saved is None else saved.view, saved))
 
+    def view_with_pages(self, number: int, now_ns: int) -> tuple[int, DatabaseView | None]:
+        """Return a kept snapshot and its number, or NO_VIEW or BUSY_VIEWS and None. The number 0 opens a new snapshot,
+        which includes the pages of collections.
+        """
+        if not number:
+            if not self._reserve_view(now_ns):
+                return ipc.BUSY_VIEWS, None
+            number = next(self._numbers)
+            self._saved[number] = _SavedView(self._engine.view_with_history(), number, now_ns, now_ns)
+        if (saved := self._saved.get(number)) is None:
+            return ipc.NO_VIEW, None
+        saved.used_ns = now_ns
+        return number, saved.view
+
     def release(self, view: int) -> None:
         """Release the open snapshot with the number `view`. Scans that are using it still run to their end."""
         saved = self._saved.pop(view, None)

@@ -13,7 +13,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.pages import data_bytes
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.key_count import NAME_BYTES_MAX
@@ -95,10 +95,10 @@ class _Tally:
         key, name, read_bytes = b"", b"", 0
         for row, stored in rows:
             key = row[len(DATA) :]
-            size_bytes = len(key) + (len(decode(stored)[VALUE_FIELD]) if stored[0] else len(stored) - HEADER_BYTES)
+            size_bytes = len(key) + (data_bytes(decode(stored)) if stored[0] else len(stored) - HEADER_BYTES)
             name = self._name_of(key)
             self._add(name, 1, size_bytes)
-            read_bytes += size_bytes
+            read_bytes += len(key) + len(stored) - HEADER_BYTES
         self._next = self._end if ended else key + b"\x00"
         if may_skip and not ended and self._is_folder(name) and rows[0][0].startswith(DATA + name):
             self._skipped_from[name], self._next = self._next, end_of_prefix(name)

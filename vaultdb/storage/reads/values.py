@@ -11,7 +11,7 @@ from collections import deque
 from itertools import accumulate
 
 from vaultdb import limits
-from vaultdb.kv.store import VALUE_FIELD, Versioned
+from vaultdb.kv.store import Versioned, stored_bytes
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cached_store import FRAMING_BYTES, CachedStore
 from vaultdb.wire import ipc
@@ -76,4 +76,4 @@ class ValueReader:
 
 
 def _sizes(values: list[Versioned | None]) -> list[int]:
-    return [FRAMING_BYTES if found is None else FRAMING_BYTES + len(found[VALUE_FIELD]) for found in values]
+    return [FRAMING_BYTES if found is None else FRAMING_BYTES + stored_bytes(found) for found in values]

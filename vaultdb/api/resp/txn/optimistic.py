@@ -31,7 +31,7 @@ from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefu
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
-from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.replies import CommandError, Reply
 from vaultdb.api.resp.txn.attempt import (
     RedisTxn,
     TxnAttempt,
