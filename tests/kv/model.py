@@ -1,6 +1,7 @@
 """A reference model of docs/developing/data-model.md on plain dictionaries, without batching, storage or indexes.
 
-It is meant to be obviously correct, so it is slow and does not limit the number of expiries per entry.
+It is meant to be obviously correct, so it is slow and does not limit the number of expiries per entry. Pages are
+invisible to commands, so it leaves them out.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ class Item:
     revision: int
     deadline: int = 0
     lease: int = 0
+    root: bytes = b""
 
 
 @dataclass
@@ -237,9 +239,11 @@ class Model:
         revision = self.revision + 1
         item = state.data.get(key)
         if kind == c.GET:
-            return None if item is None else [item.value, item.revision]
+            return None if item is None else [item.value, item.revision, *([0, 0, b""] if item.root else [])]
         if kind == c.GET_REVISION:
             return 0 if item is None else item.revision
+        if kind == c.PAGES:
+            return None
         if kind == c.LAST:
             return self._last_number(key)
         if kind == c.APPEND:
@@ -249,7 +253,7 @@ class Model:
         if kind == c.EXPIRE:
             if item is not None:
                 (ttl,) = operands
-                state.data[key] = Item(item.value, item.revision, self.clock + ttl if ttl else 0)
+                state.data[key] = Item(item.value, item.revision, self.clock + ttl if ttl else 0, 0, item.root)
                 state.touched.setdefault(key, False)
             return int(item is not None)
         if kind == c.DELETE:
@@ -261,6 +265,11 @@ class Model:
             if lease:
                 self._lease(lease)
             state.data[key] = Item(value, revision, self.clock + ttl if ttl else 0, lease)
+        elif kind == c.STORE:
+            value, root, ttl, deadline, lease = operands
+            if lease:
+                self._lease(lease)
+            state.data[key] = Item(value, revision, self.clock + ttl if ttl else deadline, lease, root)
         else:
             delta, minimum, maximum = operands
             total = delta
@@ -293,7 +302,9 @@ class Model:
         if target == c.EXISTS:
             return bool(operand == (key in self.state.data))
         if target == c.STATE:
-            bound = [] if item is None or not item.deadline + item.lease else [item.deadline, item.lease]
+            bound = (
+                [] if item is None or not (item.deadline or item.lease or item.root) else [item.deadline, item.lease]
+            )
             return item is not None and bool(operand == [item.revision, *bound])
         if target in (c.VALUE, c.NUMBER) and item is None:
             return relation == c.NOT_EQUAL

@@ -36,13 +36,15 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
+from bench.chaos.page_owners import page_faults
 from tests.kv.memory_store import MemoryStore
-from tests.kv.model import Model
+from tests.kv.model import Item, Model
 from tests.kv.node import as_decoded
 from vaultdb import limits
 from vaultdb.kv import commands as c
-from vaultdb.kv import deduplication, sessions
+from vaultdb.kv import deduplication, page_table, pages, sessions
 from vaultdb.kv.machine import FAILED, AppliedPosition, StateMachine
+from vaultdb.kv.store import root_of
 from vaultdb.versions import FIRST, NEWEST
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"e", b"n"])
@@ -214,7 +216,7 @@ class Replicas(RuleBasedStateMachine):
 
     def deadlines(self) -> set[tuple[bytes, bytes, int]]:
         """Return (letter, name, deadline) from the expiry index for every idempotency key, lease and session."""
-        index = [row for row in self.eager.store.bookkeeping if row[:1] == b"\x03" and row[1:2] != b"d"]
+        index = [row for row in self.eager.store.bookkeeping if row[:1] == b"\x03" and row[1:2] in b"kls"]
         return {(row[1:2], row[10:], int.from_bytes(row[2:10], "big")) for row in index}
 
     @rule(what=st.sampled_from(["write", "write", "crash", "take back", "install", "catch up"]))
@@ -254,7 +256,8 @@ class Replicas(RuleBasedStateMachine):
         if self.expires_at_once:
             lowest = self.model.next_due()
             assert due_ms <= lowest if lowest and due_ms else not lowest
-            assert not 0 < due_ms <= self.eager.machine.clock_ms, "everything that was due is gone"
+            is_collecting = any(row.startswith(b"\x03g") for row in self.eager.store.bookkeeping)
+            assert is_collecting or not 0 < due_ms <= self.eager.machine.clock_ms, "everything that was due is gone"
 
     @invariant()
     def history_is_whole(self) -> None:
@@ -317,6 +320,39 @@ class WithNewestCommands(Replicas):
 
     in_use = NEWEST
 
+    @rule(source=KEYS, target=st.none() | KEYS, binding=st.none() | BINDINGS, leaves=st.integers(0, 4),
+          staging=st.sampled_from(["no", "no", "finished", "abandoned"]))  # fmt: skip
+    def store_collection(self, source, target, binding, leaves, staging) -> None:
+        """Replace the pages of a collection, or create one. It may be renamed, and may keep its deadline or lease."""
+        old, key, stamp = self.model.state.data.get(source, Item(b"", 0)), target or source, len(self.log).to_bytes(8)
+        collection = old.root[: pages.ID_BYTES] or stamp + b"coll"
+        names = [stamp + number.to_bytes(4) for number in range(leaves)]
+        flat = [part for name in names for part in (name, pages.pack_page(names[1:] * (name == names[0]), b"body"))]
+        change = c.PagesOp(c.PAGES, key, collection, stamp, flat)
+        if flat and staging != "no":
+            self.entry(0, [([c.TXN, [], [change._replace(stages=True)], []], None)])
+            change = change._replace(pages=[], staged=leaves)
+        expiry = (0, old.deadline, old.lease) if binding is None else (binding[0], 0, binding[1])
+        ops = [
+            [c.DELETE, source] if target else [c.GET, source],
+            [c.STORE, key, pages.MARKER, collection + pages.pack_page(names[:1], b"top"), *expiry],
+            change._replace(detached=b"".join(pages.unpack_page(old.root[pages.ID_BYTES :])[0])),
+        ]
+        if staging != "abandoned":
+            self.entry(0, [([c.TXN, [], ops, []], None)])
+
+    @invariant()
+    def pages_have_owners(self) -> None:
+        assert page_faults(self.eager.store) == []
+        roots = {key: root_of(versioned) for key, versioned in self.eager.store.data.items()}
+        assert roots == {key: item.root for key, item in self.model.state.data.items()}
+
+    def teardown(self) -> None:
+        """Overwrite all collections blindly. Their pages must disappear nevertheless."""
+        if hasattr(self, "log"):
+            self.entry(0, [([c.PUT, [key, b""]], None) for key, item in self.model.state.data.items() if item.root])
+        super().teardown()
+
 
 class SlowExpiry(Replicas):
     """Each entry expires so little that a backlog builds up. The replicas must agree on what expires first."""
@@ -337,6 +373,8 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in SMALL_LIMITS.items():
         monkeypatch.setattr(limits, name, value)
     monkeypatch.setattr(deduplication, "WEIGHT_BYTES", 64)
+    for name, value in {"OWNER_CHECK_MS": 50, "RESERVATION_MS": 20, "STEP_PAGES": 2}.items():
+        monkeypatch.setattr(page_table, name, value)
     monkeypatch.setattr(sessions, "BLIND_DELETES_MAX", 1)
 
 
