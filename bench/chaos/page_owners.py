@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.kv import rows
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, has_pages, split_names, unpack_page
+from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.store import Store, root_of
 
 _ALL = 1 << 40

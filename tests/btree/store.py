@@ -2,8 +2,8 @@
 
 from vaultdb.btree import pages
 from vaultdb.btree.collection import Collection
+from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.btree.pages import decode_page
-from vaultdb.kv.pages import NAME_BYTES, unpack_page
 
 
 def use_tiny_pages(monkeypatch):

@@ -41,6 +41,7 @@ from tests.kv.memory_store import MemoryStore
 from tests.kv.model import Item, Model
 from tests.kv.node import as_decoded
 from vaultdb import limits
+from vaultdb.btree.links import pack_page, unpack_page
 from vaultdb.kv import commands as c
 from vaultdb.kv import deduplication, page_table, pages, sessions
 from vaultdb.kv.machine import FAILED, AppliedPosition, StateMachine
@@ -327,7 +328,7 @@ class WithNewestCommands(Replicas):
         old, key, stamp = self.model.state.data.get(source, Item(b"", 0)), target or source, len(self.log).to_bytes(8)
         collection = old.root[: pages.ID_BYTES] or stamp + b"coll"
         names = [stamp + number.to_bytes(4) for number in range(leaves)]
-        flat = [part for name in names for part in (name, pages.pack_page(names[1:] * (name == names[0]), b"body"))]
+        flat = [part for name in names for part in (name, pack_page(names[1:] * (name == names[0]), b"body"))]
         change = c.PagesOp(c.PAGES, key, collection, stamp, flat)
         if flat and staging != "no":
             self.entry(0, [([c.TXN, [], [change._replace(stages=True)], []], None)])
@@ -335,8 +336,8 @@ class WithNewestCommands(Replicas):
         expiry = (0, old.deadline, old.lease) if binding is None else (binding[0], 0, binding[1])
         ops = [
             [c.DELETE, source] if target else [c.GET, source],
-            [c.STORE, key, pages.MARKER, collection + pages.pack_page(names[:1], b"top"), *expiry],
-            change._replace(detached=b"".join(pages.unpack_page(old.root[pages.ID_BYTES :])[0])),
+            [c.STORE, key, pages.MARKER, collection + pack_page(names[:1], b"top"), *expiry],
+            change._replace(detached=b"".join(unpack_page(old.root[pages.ID_BYTES :])[0])),
         ]
         if staging != "abandoned":
             self.entry(0, [([c.TXN, [], ops, []], None)])

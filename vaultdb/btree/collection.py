@@ -1,6 +1,6 @@
 """The trees of one key, and the pages that a change to them must write and free.
 
-The stored root is a header (kv/pages.py), followed by the msgpack array [kind, meta, [the top page of each tree]].
+The stored root is the header from links.py, followed by the msgpack array [kind, meta, [the top page of each tree]].
 A small collection has no other pages.
 """
 
@@ -13,9 +13,9 @@ from typing import NamedTuple
 import msgpack
 
 from vaultdb.btree import pages
+from vaultdb.btree.links import pack_page, unpack_page
 from vaultdb.btree.pages import EMPTY, Page, PageSource, encode_page, from_columns, parent_of, to_columns
 from vaultdb.btree.tree import Tree
-from vaultdb.kv.pages import pack_page, unpack_page
 
 TREES = {"list": 1, "set": 1, "hash": 1, "zset": 2, "stream": 5}
 """The number of trees of each kind of collection. The length of the first tree is that of the collection."""

@@ -1,6 +1,6 @@
 """The nodes of a tree, and their stored format.
 
-A stored page is never overwritten. It consists of the header from kv/pages.py and a msgpack array:
+A stored page is never overwritten. It consists of the header from links.py and a msgpack array:
 
     leaf         [0, keys, values]
     inner page   [height, keys, counts, sizes]
@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 import msgpack
 
-from vaultdb.kv.pages import pack_page, unpack_page
+from vaultdb.btree.links import pack_page, unpack_page
 
 LEAF_BYTES_MAX = 2_048
 """The size of a leaf, unless it has only one element."""

@@ -16,11 +16,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from vaultdb import limits
+from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.kv import rows
 from vaultdb.kv.commands import PagesOp, end_of_prefix
 from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
-from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, has_pages, split_names, unpack_page
+from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import Versioned, root_of
 

@@ -18,11 +18,11 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from vaultdb import limits
+from vaultdb.btree.links import NAME_BYTES
 from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
 
 ID_BYTES: Final = 12
 STAMP_BYTES: Final = 8
-NAME_BYTES: Final = 12
 _COUNT_BYTES: Final = 4
 
 MARKER: Final = limits.COLLECTION_MARKER
@@ -56,16 +56,6 @@ def data_bytes(versioned: Sequence[Any]) -> int:
     """Return the size of a stored value, or of all elements if it is a collection."""
     summary = parse_summary(versioned[VALUE_FIELD]) if len(versioned) == COLLECTION_FIELDS else None
     return len(versioned[VALUE_FIELD]) if summary is None else summary.size_bytes
-
-
-def pack_page(children: Sequence[bytes], body: bytes) -> bytes:
-    return b"".join([len(children).to_bytes(_COUNT_BYTES, "big"), *children, body])
-
-
-def unpack_page(page: bytes) -> tuple[list[bytes], bytes]:
-    """Return the names of the pages that a page refers to, and its body."""
-    body_at = _COUNT_BYTES + NAME_BYTES * int.from_bytes(page[:_COUNT_BYTES], "big")
-    return split_names(page[_COUNT_BYTES:body_at]), page[body_at:]
 
 
 def split_names(names: bytes) -> list[bytes]:

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Any, TypeGuard
 
 from vaultdb import decimals
+from vaultdb.btree.links import NAME_BYTES
 from vaultdb.kv import commands
 from vaultdb.kv.commands import (
     APPEND,
@@ -35,7 +36,7 @@ from vaultdb.kv.commands import (
     STATE,
     VALUE,
 )
-from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, STAMP_BYTES
+from vaultdb.kv.pages import ID_BYTES, STAMP_BYTES
 from vaultdb.limits import SESSION_BYTES_MAX
 from vaultdb.versions import (
     COMMANDS_WITH_AUTHORS,

@@ -13,10 +13,11 @@ from typing import NoReturn, cast
 from vaultdb import limits
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.btree.collection import Collection
+from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.btree.pages import Page, decode_page, encode_page
 from vaultdb.btree.tree import Tree
 from vaultdb.kv import commands
-from vaultdb.kv.pages import ID_BYTES, NAME_BYTES, STAMP_BYTES, unpack_page
+from vaultdb.kv.pages import ID_BYTES, STAMP_BYTES
 
 CHANGE_TOO_LARGE = (
     f"ERR the change would rewrite more than the limit of {limits.COLLECTION_CHANGE_BYTES_MAX} bytes of collections;"
