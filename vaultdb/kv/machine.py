@@ -22,6 +22,7 @@ from vaultdb.kv.deduplication import Deduplicator, parse_dedup_key
 from vaultdb.kv.expiry import Expirer
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.leases import LeaseTable
+from vaultdb.kv.page_table import PageTable
 from vaultdb.kv.put_runs import PutRun, group_put_runs
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState
@@ -81,7 +82,8 @@ class StateMachine:
         self._leases = LeaseTable(state, self._deadlines)
         self._sessions = SessionTable(state, self._deadlines)
         self._deduplicator = Deduplicator(state, self._deadlines, self._sessions, self._budget)
-        self._expirer = Expirer(state, self._deadlines, self._leases, self._sessions, self._deduplicator)
+        self._pages = PageTable(state, self._deadlines)
+        self._expirer = Expirer(state, self._deadlines, self._leases, self._sessions, self._deduplicator, self._pages)
         self._author = ""
         self._is_in_group = self._rejects_group = False
 
@@ -328,7 +330,9 @@ class StateMachine:
         """Execute a transaction that consists only of gets. It has no effect on the state or on later commands."""
         if not is_valid_command(command, self._state.in_use.commands):
             return self._refused(request)
-        transaction = PendingTransaction(self._state, self._leases, self._origin_budget, limits.TXN_READ_BYTES_MAX)
+        transaction = PendingTransaction(
+            self._state, self._leases, self._pages, self._origin_budget, limits.TXN_READ_BYTES_MAX
+        )
         try:
             count, body = execute_transaction(transaction, *command[1:])
         except CommandFailed as failed:
@@ -359,6 +363,8 @@ class StateMachine:
                 return transaction.commit(), number
             case [commands.DELETE_RANGE, start, end, limit]:
                 return self._delete_range(start, end, limit)
+            case [commands.COLLECT, key]:
+                return 0, self._pages.collect_now(key)
             case [commands.LEASE_GRANT, lease, ttl_ms]:
                 self._leases.grant(lease, ttl_ms)
                 return 0, ttl_ms
@@ -378,13 +384,15 @@ class StateMachine:
         return 0, None
 
     def _new_transaction(self, answer_bytes_max: int = 0) -> PendingTransaction:
-        return PendingTransaction(self._state, self._leases, self._budget, answer_bytes_max)
+        return PendingTransaction(self._state, self._leases, self._pages, self._budget, answer_bytes_max)
 
     def _revoke(self, lease: int) -> int:
         row = self._leases.get(lease)
         self._budget.charge_removals(row.keys)
         self._budget.charge_read(min(row.value_bytes, limits.ENTRY_READ_BYTES_MAX))
-        return self._state.remove(self._leases.revoke(lease), LEASE_REVOKED)
+        keys = self._leases.revoke(lease)
+        self._pages.release(keys)
+        return self._state.remove(keys, LEASE_REVOKED)
 
     def _put_with_expiry(self, flat: list[bytes], ttl_ms: int, lease: int) -> int:
         transaction = self._new_transaction()
@@ -418,6 +426,7 @@ class StateMachine:
         if not keys:
             return 0
         self._leases.rebind(dict.fromkeys(keys), is_contiguous=is_contiguous)
+        self._pages.release(keys)
         return self._state.remove(keys)
 
     def _refused(self, request: int) -> Result:

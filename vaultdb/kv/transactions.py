@@ -30,17 +30,22 @@ from vaultdb.kv.commands import (
     NOT_EQUAL,
     NUMBER,
     OP_KEY_FIELD,
+    PAGES,
     PUT,
     RANGE,
     REVISION,
     STATE,
+    STORE,
     TXN,
+    PagesOp,
     entry_key,
 )
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.leases import LeaseTable
+from vaultdb.kv.page_table import PageTable
+from vaultdb.kv.pages import ID_BYTES, MARKER, has_pages
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
-from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Versioned
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Versioned, root_of, stored_bytes
 from vaultdb.kv.validation import RawArray
 from vaultdb.versions import COMMANDS_WITH_FULL_CHARGES
 
@@ -65,11 +70,21 @@ _OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
 class PendingTransaction:
     """Collects changes that are committed together, or not at all if one of them fails."""
 
+    _page_ops: tuple[PagesOp, ...] = ()
+    _changes_owners = False
+    """Whether a collection is created, moved or deleted, or gets its first page."""
+
     def __init__(
-        self, state: ReplicatedState, leases: LeaseTable, budget: EntryBudget, answer_bytes_max: int = 0
+        self,
+        state: ReplicatedState,
+        leases: LeaseTable,
+        pages: PageTable,
+        budget: EntryBudget,
+        answer_bytes_max: int = 0,
     ) -> None:
         self._state = state
         self._leases = leases
+        self._pages = pages
         self._budget = budget
         self._answer_bytes_left = answer_bytes_max
         self._read_bytes = 0
@@ -91,10 +106,14 @@ class PendingTransaction:
         changes = self._changes
         if changes:
             self._leases.rebind(changes)
+            if self._changes_owners:
+                self._pages.update_owners(changes)
             if self._has_renewals:
                 changes = self._without_renewals()
             if self._appended:
                 tapes.store_last_numbers(self._state, self._appended)
+        for op in self._page_ops:
+            self._pages.write(op)
         if changes:
             self._state.commit_revision(changes)
         return len(changes)
@@ -111,10 +130,26 @@ class PendingTransaction:
         else:
             self._changes[key] = self._seen[key] = (value, revision)
 
+    def store(self, key: bytes, value: bytes, root: bytes, ttl_ms: int, deadline_ms: int, lease: int) -> None:
+        """Execute a StoreOp."""
+        if root:
+            old = root_of(self._get(key))
+            self._changes_owners |= old[:ID_BYTES] != root[:ID_BYTES] or has_pages(root) > has_pages(old)
+        self.put(key, value, ttl_ms, lease)
+        if root or deadline_ms:
+            bound = (value, self._state.revision + 1, self._state.clock_ms + ttl_ms if ttl_ms else deadline_ms, lease)
+            self._changes[key] = self._seen[key] = (*bound, root) if root else bound
+
+    def change_pages(self, op: PagesOp) -> None:
+        self._pages.check(op)
+        self._page_ops += (op,)
+
     def delete(self, key: bytes) -> int:
         """Delete the key. Return 1 if it existed, else 0."""
-        if self._get(key) is None:
+        if (versioned := self._get(key)) is None:
             return 0
+        if root_of(versioned):
+            self._changes_owners = True
         self._changes[key] = self._seen[key] = None
         return 1
 
@@ -124,7 +159,8 @@ class PendingTransaction:
         if versioned is None:
             return 0
         value, revision = versioned[VALUE_FIELD], versioned[REVISION_FIELD]
-        renewed: Versioned = (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
+        bound, root = (value, revision, ttl_ms and self._state.clock_ms + ttl_ms, 0), root_of(versioned)
+        renewed: Versioned = (*bound, root) if root else bound if ttl_ms else (value, revision)
         self._changes[key] = self._seen[key] = renewed
         self._has_renewals = True
         return 1
@@ -138,7 +174,7 @@ class PendingTransaction:
         if self._answer_bytes_left < 0:
             raise CommandFailed(ANSWER_TOO_LARGE)
         self._charge(len(versioned[VALUE_FIELD]))
-        return [versioned[VALUE_FIELD], versioned[REVISION_FIELD]]
+        return [*versioned[:2], 0, 0, b""] if root_of(versioned) else [*versioned[:2]]
 
     def get_revision(self, key: bytes) -> int:
         """Return the revision of the key, or 0 if it does not exist."""
@@ -211,14 +247,15 @@ class PendingTransaction:
         if target == EXISTS:
             return (versioned is not None) is operand
         if target == STATE:
-            return versioned is not None and [*versioned[REVISION_FIELD:]] == operand
+            return versioned is not None and [*versioned[REVISION_FIELD:4]] == operand
         if target == REVISION:
             return _OPERATORS[relation](0 if versioned is None else versioned[REVISION_FIELD], operand)
         if versioned is None:
             return relation == NOT_EQUAL
         if target == NUMBER:
             return _OPERATORS[relation](_parse_decimal(key, versioned[VALUE_FIELD]), decimals.parse(operand))
-        return _OPERATORS[relation](versioned[VALUE_FIELD], operand)
+        is_type_test = operand == MARKER and root_of(versioned)
+        return _OPERATORS[relation](MARKER if is_type_test else versioned[VALUE_FIELD], operand)
 
     def _is_unchanged(self, start: bytes, end: bytes, count: int, revision: int) -> bool:
         """Return whether a range has exactly `count` keys, none of which was written after `revision`.
@@ -268,6 +305,10 @@ class PendingTransaction:
             return self.get(key)
         if kind == GET_REVISION:
             return self.get_revision(key)
+        if kind == STORE:
+            return self.store(*op[1:])
+        if kind == PAGES:
+            return self.change_pages(PagesOp._make(op))
         if kind == EXPIRE:
             return self.expire(*op[1:])
         if kind == APPEND:
@@ -287,7 +328,7 @@ class PendingTransaction:
         self._budget.charge_read()
         versioned = self._seen[key] = self._prefetched[key] if key in self._prefetched else self._state.read(key)
         if versioned is not None:
-            self._charge(len(versioned[VALUE_FIELD]))
+            self._charge(stored_bytes(versioned))
         return versioned
 
     def _charge(self, size_bytes: int) -> None:
@@ -348,6 +389,8 @@ def _parse_integer(key: bytes, value: bytes) -> int:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
+    if value.startswith(MARKER):
+        raise CommandFailed(NOT_A_NUMBER, f"{shown(key)} is a Redis collection, not a number", key=key, collection=True)
     message = f"the value of {shown(key)} is {shown(value)}, which is not a signed 64-bit integer"
     raise CommandFailed(NOT_A_NUMBER, message, key=key)
 
