@@ -321,11 +321,11 @@ class WithNewestCommands(Replicas):
 
     in_use = NEWEST
 
-    @rule(source=KEYS, target=st.none() | KEYS, binding=st.none() | BINDINGS, leaves=st.integers(0, 4),
+    @rule(source=KEYS, renamed=st.none() | KEYS, binding=st.none() | BINDINGS, leaves=st.integers(0, 4),
           staging=st.sampled_from(["no", "no", "finished", "abandoned"]))  # fmt: skip
-    def store_collection(self, source, target, binding, leaves, staging) -> None:
+    def store_collection(self, source, renamed, binding, leaves, staging) -> None:
         """Replace the pages of a collection, or create one. It may be renamed, and may keep its deadline or lease."""
-        old, key, stamp = self.model.state.data.get(source, Item(b"", 0)), target or source, len(self.log).to_bytes(8)
+        old, key, stamp = self.model.state.data.get(source, Item(b"", 0)), renamed or source, len(self.log).to_bytes(8)
         collection = old.root[: pages.ID_BYTES] or stamp + b"coll"
         names = [stamp + number.to_bytes(4) for number in range(leaves)]
         flat = [part for name in names for part in (name, pack_page(names[1:] * (name == names[0]), b"body"))]
@@ -335,7 +335,7 @@ class WithNewestCommands(Replicas):
             change = change._replace(pages=[], staged=leaves)
         expiry = (0, old.deadline, old.lease) if binding is None else (binding[0], 0, binding[1])
         ops = [
-            [c.DELETE, source] if target else [c.GET, source],
+            [c.DELETE, source] if renamed else [c.GET, source],
             [c.STORE, key, pages.MARKER, collection + pack_page(names[:1], b"top"), *expiry],
             change._replace(detached=b"".join(unpack_page(old.root[pages.ID_BYTES :])[0])),
         ]

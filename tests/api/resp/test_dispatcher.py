@@ -204,7 +204,7 @@ def test_adjacent_reads_see_one_state() -> None:
 
     async def run() -> None:
         client = Client()
-        await client.ask(("STRLEN", "a"), ("HGET", "b", "f"), ("GET", "c"), ("VAULT.VALUES", "linearizable", "d"))
+        await client.ask(("STRLEN", "a"), ("TYPE", "b"), ("GET", "c"), ("VAULT.VALUES", "linearizable", "d"))
         assert client.node.messages == [("read", 4)]
 
     scenario(run)
@@ -462,11 +462,12 @@ def test_a_transaction_is_one_command() -> None:
             ("INCR", "a"),
             ("SET", "b", "x", "EX", 9),
             ("DEL", "a", "none"),
-            ("GETSET", "b", "y"),
+            ("GET", "b"),
+            ("SET", "b", "y"),
             ("MGET", "b", "a"),
         ]
         answers = await client.ask(("MULTI",), *calls, ("EXEC",))
-        assert answers[-1] == [1, b"OK", 1, b"x", [b"y", None]]
+        assert answers[-1] == [1, b"OK", 1, b"x", b"OK", [b"y", None]]
         assert client.node.messages == [("write", 1)]
         assert client.node.backends.revision == 1
 

@@ -66,8 +66,8 @@ def test_transactions_that_are_refused_together_do_not_disturb_each_other(monkey
     """Planted bug: all are retried at once and conflict on the same key, until some run out of attempts."""
     carry_out = TxnAttempt.execute
 
-    def alone(work: TxnAttempt, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
-        return carry_out(work, count_subscribers) if len(work.transaction.calls) == 1 else JobRefused("ERR one is bad")
+    def alone(work: TxnAttempt, *arguments: Any) -> JobOutcome:
+        return carry_out(work, *arguments) if len(work.transaction.calls) == 1 else JobRefused("ERR one is bad")
 
     monkeypatch.setattr(TxnAttempt, "execute", alone)
 
