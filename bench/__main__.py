@@ -65,7 +65,7 @@ GROUPS = {
         "trading-day": Benchmark("perf.trading_day.main", "latency, CPU, memory and disk writes over 20 minutes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
-        "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),
+        "bytecodes": Benchmark("perf.bytecodes.main", "Python bytecodes per put, by process and function"),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
         "large-data": Benchmark(

@@ -1,12 +1,10 @@
 """Measures the cost of encryption: HTTP with TLS, and CURVE between nodes, compared with a cluster without either.
 
     python -m bench encryption [--seconds 6] [--rounds 1]
-    python -m bench encryption --wakeups
 
 Three clusters of three nodes run at the same time and are measured in turns, so that changes in the machine's speed
 affect all of them. wrk generates the load on a follower. It keeps its connections open, and the time to open them
-counts. With --wakeups, it measures how often one write wakes each process (see bench/perf/request_cost.py), with CURVE
-and without.
+counts.
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ import statistics
 from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from bench.load import wrk
 from bench.load.dialects import HttpDialect, key_of, value_of
-from bench.perf.request_cost import RequestCostMeter
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 NODES = 3
@@ -69,21 +66,9 @@ def measure(seconds: int, rounds: int) -> None:
                     )
 
 
-def count_wakeups() -> None:
-    for name in ("plain", "CURVE"):
-        with EncryptedCluster(NODES, CLUSTERS[name]) as cluster:
-            work = RequestCostMeter(cluster).measure("put", 300)
-        parts = ", ".join(f"{part} {cost.switches:.1f}" for part, cost in work.items() if part.endswith("consensus"))
-        print(f"{name}: wake-ups for each write: {parts}")
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=6)
     parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--wakeups", action="store_true")
     options = parser.parse_args()
-    if options.wakeups:
-        count_wakeups()
-    else:
-        measure(options.seconds, options.rounds)
+    measure(options.seconds, options.rounds)

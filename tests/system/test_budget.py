@@ -1,14 +1,16 @@
-"""Tests of the cost of a request, counted in process wake-ups because timings vary between machines."""
+"""Tests of the cost of a request, counted in bytecodes and wake-ups because timings vary between machines."""
 
 from __future__ import annotations
 
 import contextlib
+import sys
 from functools import partial
 
 import psutil
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from bench.perf.bytecodes import main as bytecodes
 from bench.perf.request_cost import RequestCostMeter
 from tests.patient import PatientCluster
 from tests.processes import wait_until
@@ -16,6 +18,16 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.wire.applied_table import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
+
+PUT_BYTECODES = [63_400, 69_700, 96_300]
+"""What `python -m bench bytecodes` last counted. Its `--tree` option shows where a difference comes from."""
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each version of Python has different bytecodes")
+def test_a_put_has_not_become_more_expensive(cold_start):
+    """Planted bug: storage does its housekeeping after every write."""
+    for (scenario, counts), expected in zip(bytecodes.count().items(), PUT_BYTECODES, strict=True):
+        assert 0 < counts[()] <= 1.04 * expected, scenario
 
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")

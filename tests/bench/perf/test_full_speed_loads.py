@@ -11,7 +11,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from bench.load.dialects import redis_command
 from bench.load.player import compile_player, play_once
-from bench.perf import api_cpu, lua_scripts, queued_writes, random_keys
+from bench.perf import lua_scripts, queued_writes, random_keys
 from tests.patient import PatientCluster
 
 pytestmark = [
@@ -30,13 +30,6 @@ def cluster() -> Iterator[LocalCluster]:
 def test_a_failed_request_is_an_error_and_not_a_rate(cluster: LocalCluster) -> None:
     with pytest.raises(OSError, match="1 requests failed"):
         play_once("redis", [redis_command("GET")], [cluster.ports(0)["native"]], connections=1)
-
-
-def test_api_cpu_sends_every_kind_of_request(cluster: LocalCluster) -> None:
-    cluster.put(0, "bench", "1")
-    for request in api_cpu.REQUESTS.values():
-        assert api_cpu.cpu_us(cluster, request, requests=20, connections=4) > 0
-    assert cluster.get(0, "count") == "20"
 
 
 def test_lua_scripts_delete_the_keys_that_were_set(cluster: LocalCluster) -> None:
