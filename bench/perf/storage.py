@@ -33,7 +33,7 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.integrity.digest import StateDigest
 from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointRequest
-from vaultdb.wire.codec import pack
+from vaultdb.wire.codec import pack, unpack
 
 CHECKPOINTS = 20
 
@@ -66,10 +66,10 @@ def measure(path: Path, keys_count: int, value_bytes: int) -> None:
     def apply(entries: list[bytes]) -> None:
         for payload in entries:
             index = machine.applied_index + 1
-            stamp_ms, proposals, behind_ms = decode_entry(index, payload)
-            machine.begin(index, stamp_ms, behind_ms)
-            for proposal in proposals:
-                machine.apply(proposal.requests)
+            entry = decode_entry(index, payload)
+            machine.begin(index, entry.stamp_ms, entry.behind_ms)
+            for *_, packed in entry.proposals:
+                machine.apply(unpack(packed))
             machine.write()
             flusher.poll(time.monotonic_ns())
 

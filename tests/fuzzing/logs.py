@@ -79,13 +79,9 @@ def log_entry(payload: bytes) -> None:
     """
     with contextlib.suppress(CorruptData, WrongRelease):
         if decode_in_use(1, payload) is None:
-            stamp_ms, proposals, _ = decode_entry(1, payload)
-            assert all(isinstance(proposal.instance_id, int) for proposal in proposals)
-            assert (
-                payload[:1] not in (b"\x92", b"\x93")
-                or type(unpack(payload)[0]) is bool
-                or stamp_of(payload) == stamp_ms
-            )
+            entry = decode_entry(1, payload)
+            assert all(type(instance_id) is int for _, instance_id, _, _ in entry.proposals)
+            assert payload[:1] not in (b"\x92", b"\x93") or stamp_of(payload) == entry.stamp_ms
 
 
 @target([pack(request) for request in test_malformed.WHOLE], _WORDS, weight=2)

@@ -10,6 +10,7 @@ import errno
 import re
 import socket
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 """A host name or an IPv4 address."""
 
 
+@lru_cache
 def is_loopback(host: str) -> bool:
     """Return whether `host` is a loopback address or localhost. Other names are not resolved, and count as remote."""
     try:

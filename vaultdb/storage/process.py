@@ -8,7 +8,8 @@ Reads: the api sends those that it cannot answer from the cache. `_serve_request
 which answers from the cache and RocksDB as soon as the requested index is applied. Results are sent after the write, so
 a read that follows a result sees it.
 
-Long reads and background work are jobs (runtime/slices.py), which get one slice at the end of each iteration.
+Everything else is in `_do_housekeeping`, which small writes and reads run only every _HOUSEKEEPING_NS. It also gives
+one slice to the jobs (runtime/slices.py), which are the long reads and the background work.
 
 A crash loses RocksDB's unflushed writes. The process then starts at an older, consistent position, reports it in
 SUBSCRIBE, and receives the rest again.
@@ -24,12 +25,11 @@ import mmap
 import os
 from collections import deque
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import fields
 from functools import partial
 from typing import Any
 
 import zmq
-from zmq.utils.monitor import recv_monitor_message
 
 from vaultdb import limits
 from vaultdb.config import NodeConfig
@@ -60,10 +60,13 @@ from vaultdb.storage.snapshots import installation
 from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointRequest, remove_unfinished
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
-from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, has_message
+from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, drain_monitor
 
-_IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
-_POLL_MS = 10
+_IDLE_NS = HEARTBEAT_INTERVAL_MS * NS_PER_MS
+_HOUSEKEEPING_NS = 50 * NS_PER_MS
+_HOUSEKEEPING_BYTES = 64 * limits.KIB
+"""Housekeeping runs early after this many bytes of writes, because a flush or pruning may have become due."""
+_POLL_NS = 10 * NS_PER_MS
 """How often the main loop checks whether a background thread has finished flushing or hashing a checkpoint, or whether
 the api process has reconnected.
 """
@@ -195,6 +198,10 @@ class StorageProcess:
         """`_arrived_ns` is the earliest time at which the messages now being handled may have arrived. `_iteration_ns`
         is the start of the current iteration of the main loop.
         """
+        self._due_ns = 0
+        """The time at which the loop must wake up for housekeeping. An event that needs it at once sets this to 0."""
+        self._housekeeping_ns = self._housekeeping_bytes = 0
+        """The time, and the engine's written bytes, from which an iteration that runs anyway includes housekeeping."""
         self._log = logger("storage")
         self._next_warning_ns = 0
         self.pending_install: ipc.Install | None = None
@@ -236,30 +243,48 @@ class StorageProcess:
         self._log.info("storage opened", applied_index=self._machine.applied_index, revision=self._machine.revision)
 
     def run_once(self) -> None:
-        """Run one iteration of the main loop: wait for work, then apply entries, serve requests and advance background
-        jobs.
-        """
+        """Run one iteration of the main loop: wait for work, apply entries, and serve requests."""
         wait_started_ns = monotonic_ns()
-        ready = self._wait()
+        longest_ns = _HOUSEKEEPING_NS if self._unreported_bytes else _IDLE_NS
+        ready = self._waiter.wait(max(0, min(self._due_ns - wait_started_ns, longest_ns)) / NS_PER_MS)
         LOOP_TIMER.start("applying writes")
         now_ns = monotonic_ns()
         # If there was no wait, the messages arrived during the previous iteration.
         self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
         self._iteration_ns = now_ns
-        self._throttle.update(now_ns)
         if self._consensus in ready:
             self._receive_from_consensus()
-        if self._throttle.accepts_writes:
-            self._apply_entries()
-        if self._results.is_waiting:
-            self._results.advance(now_ns)
+        if self._received or self._applier.has_backlog:
+            self._throttle.update(now_ns)
+            if not (self._throttle.accepts_writes and self._apply_entries()) or self._needs_housekeeping():
+                self._due_ns = 0
+        elif now_ns >= self._housekeeping_ns:
+            self._throttle.update(now_ns)
         if self._connections in ready:
             self._check_for_reconnect()
-        self._update_report_due()
-        self._report()
-        LOOP_TIMER.enter("reads")
         if self._router in ready:
             self._serve_requests()
+        if now_ns >= self._due_ns or now_ns >= self._housekeeping_ns or self._scheduler.busy:
+            self._do_housekeeping(now_ns)
+        LOOP_TIMER.finish()
+
+    def _needs_housekeeping(self) -> bool:
+        """Return whether the last write has left work that cannot wait."""
+        return (
+            bool(self._received)
+            or self._applier.has_backlog
+            or self._engine.written_bytes >= self._housekeeping_bytes
+            or self._unreported_bytes >= _REPORT_BYTES
+            or self._retention_worker.has_new_work
+            or self._is_due_sooner()
+        )
+
+    def _do_housekeeping(self, now_ns: int) -> None:
+        """Flush, report to consensus, drop what has timed out, and run the jobs for one slice."""
+        if self._results.is_waiting:
+            self._results.advance(now_ns)
+        self._update_report_due()
+        self._report()
         self._reads.advance(now_ns)
         if self._retention_worker.has_new_work:
             # A new rule's history begins at the worker's next step, so that step must precede the next write.
@@ -268,20 +293,19 @@ class StorageProcess:
         LOOP_TIMER.enter("checkpoints")
         self._checkpoints.advance()
         self._scheduler.run_slice()
-        LOOP_TIMER.finish()
+        self._housekeeping_ns = now_ns + _HOUSEKEEPING_NS
+        self._housekeeping_bytes = self._engine.written_bytes + _HOUSEKEEPING_BYTES
+        self._due_ns = self._next_due_ns(monotonic_ns())
 
-    def _wait(self) -> set[Socket | int]:
-        """Wait until there is work, and return the sockets that have messages."""
-        now_ns = monotonic_ns()
+    def _next_due_ns(self, now_ns: int) -> int:
         next_ns = self._background.queue_due(now_ns)
         if (reads_ns := self._reads.next_ns) is not None:
             next_ns = min(next_ns, reads_ns)
-        timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - now_ns) / NS_PER_MS))
         if self._scheduler.busy or ((self._applier.has_backlog or self._received) and self._throttle.accepts_writes):
-            timeout_ms = 0.0
-        elif self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
-            timeout_ms = min(_POLL_MS, timeout_ms)
-        return self._waiter.wait(timeout_ms)
+            return 0
+        if self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
+            return min(next_ns, now_ns + _POLL_NS)
+        return next_ns
 
     def finish(self) -> None:
         """Flush everything for a clean stop, so that the next start has nothing to replay."""
@@ -306,6 +330,7 @@ class StorageProcess:
             match message := _decode_message(frames, frames_expected=1):
                 case ipc.Entries() if message.instance_id == self._instance_id:
                     self._received.append((message, len(frames[0])))
+                    continue
                 case ipc.Entries():
                     self._counters.entries_foreign_total += len(message.payloads)
                 case ipc.Checkpoint(instance_id, batch, name):
@@ -314,9 +339,13 @@ class StorageProcess:
                     self._on_install(message)
                 case _:
                     self._warn_unreadable("consensus")
+            self._due_ns = 0
 
-    def _apply_entries(self) -> None:
-        """Apply the pending entries, write them in one batch, and then answer the requests that waited for them."""
+    def _apply_entries(self) -> bool:
+        """Apply the pending entries, write them in one batch, and then answer the requests that waited for them.
+
+        Return whether anything was written.
+        """
         self._applier.time_slice = Slice(max(_BATCH_NS, self._serving_ns))
         taken_bytes = self._applier.apply_backlog()
         while (
@@ -331,13 +360,18 @@ class StorageProcess:
         is_at_hash_point = self._applier.is_at_hash_point
         results = self._write_applied()
         if results is None:
-            return
+            return False
+        now_ns = monotonic_ns()
         if is_at_hash_point:
-            self._state_hashes.begin(monotonic_ns())
+            self._state_hashes.begin(now_ns)
         self._unreported_bytes += taken_bytes
         for instance_id, answers in results.items():
-            self._results.send(instance_id, answers, monotonic_ns(), self._arrived_ns)
-        self._reads.answer_ready(monotonic_ns())
+            self._results.send(instance_id, answers, now_ns, self._arrived_ns)
+        had_waiting_reads = self._reads.reads_waiting
+        self._reads.answer_ready(now_ns)
+        if had_waiting_reads:
+            self._reads.advance(now_ns)  # This queues the long ones as jobs.
+        return True
 
     def _write_applied(self) -> dict[int, list[Result]] | None:
         """Write the batch, and return the results that may be sent, or None if nothing was written.
@@ -386,11 +420,13 @@ class StorageProcess:
     # Requests from the api.
 
     def _serve_requests(self) -> None:
+        LOOP_TIMER.enter("reads")
         now_ns = monotonic_ns()
         for frames in self._waiter.drain(self._router):
             message = _decode_message(frames, frames_expected=2)
             if self._reads.handle(message, now_ns):
                 continue
+            self._due_ns = 0
             match message:
                 case ipc.Status(instance_id, batch):
                     self._reply(ipc.Document(instance_id, batch, self.status()))
@@ -403,6 +439,7 @@ class StorageProcess:
                     self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply))
                 case _:
                     self._warn_unreadable("requests")
+        self._reads.advance(now_ns)
         self._serving_ns = monotonic_ns() - now_ns
 
     def _reply(self, message: ipc.Message) -> None:
@@ -433,9 +470,8 @@ class StorageProcess:
         return due_ms > 0 and (due_ms <= self._machine.clock_ms or not 0 < self._reported_due_ms <= due_ms)
 
     def _check_for_reconnect(self) -> None:
-        while has_message(self._connections):
-            recv_monitor_message(self._connections)
-            self._subscribe_due = True
+        if drain_monitor(self._connections):
+            self._subscribe_due, self._due_ns = True, 0
             # Make the socket notice that the old connection is gone. Otherwise the message could be queued for it.
             self._consensus.getsockopt(zmq.EVENTS)
             self._waiter.note_send(self._consensus)
@@ -488,7 +524,7 @@ class StorageProcess:
             **self._reads.statistics(),
             "times": {"write_applied": self._applier.latencies.snapshot()},
             "loop": LOOP_TIMER.status(),
-            "counters": asdict(self._counters)
+            "counters": {field.name: getattr(self._counters, field.name) for field in fields(self._counters)}
             | {
                 "keys_written_total": self._machine.keys_written,
                 "keys_deleted_total": self._machine.keys_deleted,

@@ -17,7 +17,7 @@ def write(path: Path, record: dict[str, Any]) -> None:
     with contextlib.suppress(OSError):
         fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with open(fd, "w", encoding="utf-8") as file:
-            json.dump(record, file)
+            file.write(json.dumps(record))  # `json.dump` would not use the C encoder.
         temporary.replace(path)
 
 

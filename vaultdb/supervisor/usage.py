@@ -13,6 +13,8 @@ from vaultdb.supervisor.identity import ProcessIdentity
 
 PSS_INTERVAL_S = 10
 """The interval between samples of PSS, for which the kernel walks all page tables. Every second would be too costly."""
+_STEADY_PSS_INTERVAL_S = 60
+"""The interval while the resident size stays within 1 % of what it was at the last sample."""
 
 
 @dataclass
@@ -23,7 +25,8 @@ class ResourceUsage:
     rss_bytes: int = 0
     pss_bytes: int = 0
     cpu_percent: float = 0.0
-    _pss_due_ns: int = field(default=0, repr=False)
+    _pss_sampled_ns: int = field(default=-(1 << 62), repr=False)
+    _rss_bytes_then: int = field(default=0, repr=False)
 
     @classmethod
     def of(cls, identity: ProcessIdentity) -> ResourceUsage:
@@ -37,8 +40,9 @@ class ResourceUsage:
         with contextlib.suppress(psutil.Error):
             self.cpu_percent = self.process.cpu_percent()
             self.rss_bytes = self.process.memory_info().rss
-            if now_ns >= self._pss_due_ns:
-                self._pss_due_ns = now_ns + PSS_INTERVAL_S * NS_PER_S
+            is_steady = abs(self.rss_bytes - self._rss_bytes_then) < self.rss_bytes // 100
+            if now_ns - self._pss_sampled_ns >= (_STEADY_PSS_INTERVAL_S if is_steady else PSS_INTERVAL_S) * NS_PER_S:
+                self._pss_sampled_ns, self._rss_bytes_then = now_ns, self.rss_bytes
                 memory = self.process.memory_full_info()
                 self.pss_bytes = getattr(memory, "pss", memory.uss)
 

@@ -379,6 +379,12 @@ def descriptor_of(socket: Socket) -> int:
     return int(_get(socket, zmq.FD))
 
 
+def events_of(socket: Socket) -> int:
+    """Return those of the flags READABLE and WRITABLE that apply to the socket."""
+    found = _ready([(socket, READABLE | WRITABLE)], 0)
+    return int(found[0][1]) if found else 0
+
+
 def has_message(socket: Socket) -> bool:
     """Whether a receive would return at once."""
     return bool(_ready([(socket, READABLE)], 0))

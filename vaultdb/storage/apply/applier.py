@@ -5,17 +5,18 @@ iteration of the main loop.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.errors import IoFailed
+from vaultdb.errors import BadRequest, IoFailed
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.runtime.histograms import Histogram
 from vaultdb.runtime.slices import Slice
 from vaultdb.storage.apply.entries import decode_entry, decode_in_use
 from vaultdb.storage.counters import StorageCounters
+from vaultdb.wire.codec import unpack
 
 _UNWRITTEN_MAX = 20_000
 """The maximum number of changed keys and internal records (of sessions, leases and the like) in a batch. Writing that
@@ -89,12 +90,12 @@ class Applier:
     @property
     def is_full(self) -> bool:
         """Whether `write` must be called before anything else is applied."""
-        return (
+        return self._began_ns > 0 and (
             self.is_at_hash_point
             or self._may_change_rules
             or self._machine.unwritten_count >= _UNWRITTEN_MAX
             or self._read_bytes >= _READ_BYTES_MAX
-            or (self._began_ns > 0 and self.time_slice is not None and self.time_slice.expired())
+            or (self.time_slice is not None and self.time_slice.expired())
         )
 
     @property
@@ -109,7 +110,7 @@ class Applier:
             index, payload = self._backlog.popleft()
             self._apply_entry(index, payload)
             size_bytes += len(payload)
-            if self.is_full:
+            if self._backlog and self.is_full:
                 break
         return size_bytes
 
@@ -143,37 +144,37 @@ class Applier:
     def _apply_entry(self, index: int, payload: bytes) -> None:
         in_use = decode_in_use(index, payload)
         self._began_ns = self._began_ns or monotonic_ns()
-        self._heartbeat()
+        machine = self._machine
         if in_use is not None:
-            self._machine.begin(index, 0)
-            self._machine.activate_versions(in_use)
+            machine.begin(index, 0)
+            machine.activate_versions(in_use)
             return
-        stamp_ms, proposals, behind_ms = decode_entry(index, payload)
-        hour = self._machine.clock_ms // _HASH_INTERVAL_MS
-        is_small = bool(proposals) and len(payload) <= limits.SMALL_ENTRY_BYTES
-        self._machine.begin(index, stamp_ms, behind_ms, is_small=is_small)
-        self.is_at_hash_point = self._machine.clock_ms // _HASH_INTERVAL_MS > hour
+        entry = decode_entry(index, payload)
+        self.is_at_hash_point = entry.stamp_ms // _HASH_INTERVAL_MS > machine.clock_ms // _HASH_INTERVAL_MS
         self._may_change_rules = limits.RETENTION_KEY in payload
-        for proposal in proposals:
-            if proposal.requests is None:
+        is_small = bool(entry.proposals) and len(payload) <= limits.SMALL_ENTRY_BYTES
+        machine.begin(index, entry.stamp_ms, entry.behind_ms, is_small=is_small)
+        self._heartbeat()
+        for origin, instance_id, _, packed in entry.proposals:
+            try:
+                requests = unpack(packed)
+            except BadRequest:  # This is the sender's fault, and every replica skips the proposal.
                 self._counters.proposals_unreadable_total += 1
-            chunks = _chunks(proposal.requests) if len(payload) > _HEARTBEAT_BYTES else (proposal.requests,)
-            is_origin = proposal.origin == self._node_id
-            for number, requests in enumerate(chunks):
-                results = self._machine.apply(requests, continues_proposal=number > 0, is_origin=is_origin)
-                self._counters.commands_total += len(results)
-                if is_origin and results:
-                    self._results.setdefault(proposal.instance_id, []).extend(results)
-                self._heartbeat()
-        self._read_bytes += self._machine.read_bytes
+                continue
+            is_origin = origin == self._node_id
+            if len(payload) > _HEARTBEAT_BYTES and type(requests) is list:
+                results = self._apply_with_heartbeats(requests, is_origin)
+            else:
+                results = machine.apply(requests, is_origin=is_origin)
+            self._counters.commands_total += len(results)
+            if is_origin and results:
+                self._results.setdefault(instance_id, []).extend(results)
+        self._read_bytes += machine.read_bytes
 
-
-def _chunks(requests: Any) -> Iterator[Any]:
-    """Yield the requests in lists of at most _HEARTBEAT_REQUESTS. If `requests` is not a list, it is yielded unchanged,
-    for the state machine to reject.
-    """
-    if type(requests) is not list or len(requests) <= _HEARTBEAT_REQUESTS:
-        yield requests
-        return
-    for at in range(0, len(requests), _HEARTBEAT_REQUESTS):
-        yield requests[at : at + _HEARTBEAT_REQUESTS]
+    def _apply_with_heartbeats(self, requests: list[Any], is_origin: bool) -> list[Result]:
+        results: list[Result] = []
+        for at in range(0, len(requests), _HEARTBEAT_REQUESTS):
+            chunk = requests[at : at + _HEARTBEAT_REQUESTS]
+            results += self._machine.apply(chunk, continues_proposal=at > 0, is_origin=is_origin)
+            self._heartbeat()
+        return results

@@ -4,7 +4,9 @@ and IN_USE in wire/ipc.py).
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Annotated, Any
+
+from msgspec import DecodeError, Meta, Struct, msgpack
 
 from vaultdb import versions
 from vaultdb.errors import BadRequest, CorruptData
@@ -14,12 +16,15 @@ from vaultdb.wire.codec import unpack
 _ARRAY_OF_ONE = b"\x91"
 
 
-class DecodedProposal(NamedTuple):
-    """The commands that one api process sent together. The state machine validates `requests`."""
+class DecodedEntry(Struct, array_like=True, forbid_unknown_fields=True):
+    stamp_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+    proposals: list[tuple[int, int, Any, bytes]]
+    """The origin, instance id, batch number and packed requests of each proposal."""
+    behind_ms: Annotated[int, Meta(gt=-(1 << 62), lt=1 << 62)] | None = None
+    """How far the cluster's clock, by which keys expire, is behind the wall clock, if the entry records that."""
 
-    origin: int
-    instance_id: int
-    requests: Any
+
+_decode = msgpack.Decoder(DecodedEntry).decode
 
 
 def decode_in_use(index: int, payload: bytes) -> Versions | None:
@@ -32,53 +37,19 @@ def decode_in_use(index: int, payload: bytes) -> Versions | None:
         raise CorruptData(f"the log entry at index {index} is damaged: its format versions cannot be read") from error
 
 
-class DecodedEntry(NamedTuple):
-    stamp_ms: int
-    proposals: list[DecodedProposal]
-    behind_ms: int | None = None
-    """How far the cluster's clock, by which keys expire, is behind the wall clock. None if the entry does not record
-    that.
-    """
-
-
 def decode_entry(index: int, payload: bytes) -> DecodedEntry:
     """Decode the entry at `index`. An empty payload is a no-op, without timestamp or proposals.
 
     Raise CorruptData if the entry itself cannot be read. A leader wrote it, so it is damaged or too new for this
-    program, and skipping it would make this replica diverge. An unreadable proposal is its sender's fault and the same
-    on every replica, so it just yields no requests.
+    program, and skipping it would make this replica diverge.
     """
-    stamp_ms, proposals, behind_ms = _fields(index, payload)
-    return DecodedEntry(stamp_ms, [_decode_proposal(index, proposal) for proposal in proposals], behind_ms)
+    try:
+        return _decode(payload) if payload else DecodedEntry(0, [])
+    except (DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
+        raise CorruptData(f"the log entry at index {index} is malformed ({error})") from error
 
 
 def decode_time(index: int, payload: bytes) -> tuple[int, int | None]:
-    """Return `stamp_ms` and `behind_ms` of any entry, without decoding its proposals. Raises CorruptData."""
-    return (0, None) if payload[:1] == _ARRAY_OF_ONE else _fields(index, payload)[::2]
-
-
-def _fields(index: int, payload: bytes) -> tuple[int, list[object], int | None]:
-    if not payload:
-        return 0, [], None
-    try:
-        entry = unpack(payload)
-    except BadRequest as error:
-        raise CorruptData(f"the log entry at index {index} cannot be read: it is not valid MessagePack") from error
-    # A `match` with patterns such as int(stamp_ms) would take 4 µs for each pattern.
-    if type(entry) is list and 2 <= len(entry) <= 3:
-        stamp_ms, proposals, *rest = entry
-        is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)
-        if isinstance(stamp_ms, int) and 0 <= stamp_ms < 1 << 63 and type(proposals) is list and is_time:
-            return stamp_ms, proposals, rest[0] if rest else None
-    raise CorruptData(f"the log entry at index {index} is malformed: expected a timestamp and a list of writes")
-
-
-def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
-    if type(proposal) is list and len(proposal) == 4:
-        origin, instance_id, _, packed = proposal
-        if isinstance(origin, int) and isinstance(instance_id, int) and type(packed) is bytes:
-            try:
-                return DecodedProposal(origin, instance_id, unpack(packed))
-            except BadRequest:
-                return DecodedProposal(origin, instance_id, None)
-    raise CorruptData(f"the log entry at index {index} contains a malformed batch of writes")
+    """Return `stamp_ms` and `behind_ms` of any entry. Raises CorruptData."""
+    entry = decode_entry(index, b"" if payload[:1] == _ARRAY_OF_ONE else payload)
+    return entry.stamp_ms, entry.behind_ms

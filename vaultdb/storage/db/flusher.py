@@ -40,8 +40,7 @@ class Flusher:
         self._wanted_index = max(self._wanted_index, index)
 
     def poll(self, now_ns: int) -> bool:
-        """Start a flush if one is due, and return whether a flush has finished. Call this once in each iteration of the
-        main loop.
+        """Start a flush if one is due, and return whether a flush has finished. Call this regularly.
 
         An error of the flush is raised here, unless the disk is full. In that case reads continue, and
         apply/throttle.py handles RocksDB's background error.

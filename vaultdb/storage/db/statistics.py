@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 
 _PROPERTIES = {
     "sst_bytes": "rocksdb.live-sst-files-size",
@@ -26,6 +27,7 @@ LEVELS = 7
 _LEVEL_MB = 1 << 20
 
 
+@lru_cache(maxsize=1)
 def level_bytes(levelstats: str) -> list[int]:
     """Return the bytes on each level, from RocksDB's "levelstats" table. The table rounds to whole megabytes, so one
     megabyte is added to each level that has files.
@@ -50,11 +52,8 @@ def collect(property_: Callable[[str], int | None], tickers: str, written_bytes:
         name: property_(property_name) or 0 for name, property_name in _PROPERTIES.items()
     }
     figures |= {f"level{level}_files": property_(f"rocksdb.num-files-at-level{level}") or 0 for level in range(LEVELS)}
-    figures |= dict.fromkeys(_TICKERS.values(), 0)
-    for line in tickers.splitlines():
-        name, _, count = line.partition(" COUNT : ")
-        if name in _TICKERS:
-            figures[_TICKERS[name]] = int(count)
+    for ticker, name in _TICKERS.items():
+        figures[name] = int(tickers.partition(f"{ticker} COUNT : ")[2].partition("\n")[0] or 0)
     figures["written_bytes"] = written_bytes
     stored_bytes = figures["flushed_bytes"] + figures["compacted_bytes"]
     figures["write_amplification"] = round(stored_bytes / written_bytes, 2) if written_bytes else 0.0

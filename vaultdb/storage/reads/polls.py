@@ -46,9 +46,7 @@ class HistoryPolls:
             self._answer(self._waiting.pop(0))
 
     def advance(self, now_ns: int) -> None:
-        """Answer the polls that have events or have timed out. Call this after each write, and in each iteration of the
-        main loop.
-        """
+        """Answer the polls that have events or have timed out. Call this after each write, and at `next_ns`."""
         if not self._waiting:
             return
         revision = self._machine.revision

@@ -36,6 +36,8 @@ class ReadWaitQueue:
 
     def pop_ready(self, applied_index: int, revision: int, now_ns: int) -> list[StateQuery]:
         """Remove and return the requests that can be answered now, in order of index and arrival."""
+        if not (self._by_index or self._by_revision):
+            return []
         ready = _pop_up_to(self._by_revision, revision)
         for arrival, request in _pop_up_to(self._by_index, applied_index):
             if request.min_revision <= revision:

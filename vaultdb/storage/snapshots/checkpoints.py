@@ -94,8 +94,8 @@ class CheckpointMaker:
             self._waiting.append(request)
 
     def advance(self) -> None:
-        """Advance the current checkpoint without waiting, or begin the next one. Call this once in each iteration of
-        the main loop, after the applied entries have been written.
+        """Advance the current checkpoint without waiting, or begin the next one. Call this regularly while `busy`,
+        after the applied entries have been written.
         """
         if self._sealing is not None:
             if self._sealing[1].done():

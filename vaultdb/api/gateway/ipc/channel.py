@@ -128,6 +128,8 @@ class IpcChannel:
 
     def sweep(self, now_ns: int) -> None:
         """Time out expired messages, and resend those that have been unanswered for too long."""
+        if not (self._in_flight or self._unsent):
+            return
         expired, unanswered = [], []
         for number, message in self._in_flight.items():
             if now_ns >= message.deadline_ns or not message.is_awaited():

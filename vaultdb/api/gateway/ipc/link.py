@@ -43,8 +43,8 @@ class DealerLink:
         this only once.
         """
         self._on_message, self._on_writable, self._on_lost = on_message, on_writable, on_lost
-        self._loop.add_reader(_option(self._socket, zmq.FD), self._poll)
-        self._loop.add_reader(_option(self._monitor, zmq.FD), self._poll_monitor)
+        self._loop.add_reader(sockets.descriptor_of(self._socket), self._poll)
+        self._loop.add_reader(sockets.descriptor_of(self._monitor), self._poll_monitor)
         self._loop.call_soon(self._poll_monitor)  # the descriptor only signals new events after a first poll
         self._schedule_poll()
 
@@ -55,13 +55,13 @@ class DealerLink:
         if self._broken:
             return False
         sent = sockets.try_send(self._socket, frame)
-        if _option(self._socket, zmq.EVENTS) & sockets.READABLE:
+        if sockets.has_message(self._socket):
             self._schedule_poll()
         return sent
 
     def close(self) -> None:
-        self._loop.remove_reader(_option(self._socket, zmq.FD))
-        self._loop.remove_reader(_option(self._monitor, zmq.FD))
+        self._loop.remove_reader(sockets.descriptor_of(self._socket))
+        self._loop.remove_reader(sockets.descriptor_of(self._monitor))
         self._socket.disable_monitor()
         self._monitor.close(linger=0)
         self._socket.close(linger=0)
@@ -80,12 +80,12 @@ class DealerLink:
             return
         LOOP_TIMER.enter("replies from consensus or storage")
         for _ in range(limits.DRAIN_MESSAGES_MAX):
-            events = _option(self._socket, zmq.EVENTS)
+            events = sockets.events_of(self._socket)
             if not events & sockets.READABLE:
                 if events & sockets.WRITABLE and not self._broken:
                     self._on_writable()
                 return
-            self._on_message(self._socket.recv_multipart(sockets.DONTWAIT)[-1])
+            self._on_message(self._socket.recv(sockets.DONTWAIT))
         self._schedule_poll()
 
     def _poll_monitor(self) -> None:
@@ -96,9 +96,3 @@ class DealerLink:
             if self._broken:
                 self._on_lost()
         self._schedule_poll()
-
-
-def _option(socket: zmq.Socket[bytes], option: int) -> int:
-    value = socket.getsockopt(option)
-    assert isinstance(value, int)
-    return value
