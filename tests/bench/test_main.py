@@ -11,7 +11,13 @@ import pytest
 from bench.__main__ import BENCHMARKS, main
 from bench.harness.cluster import ROOT
 
-CHILD_PROGRAMS = {"harness.partition", "harness.redirect_ports", "load.bookings", "load.client_player"}
+CHILD_PROGRAMS = {
+    "perf.bytecodes.tracer",
+    "harness.partition",
+    "harness.redirect_ports",
+    "load.bookings",
+    "load.client_player",
+}
 
 
 def modules_containing(text: str) -> set[str]:

@@ -24,7 +24,7 @@ PUT_BYTECODES = [63_400, 69_700, 96_300]
 
 
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each version of Python has different bytecodes")
-def test_a_put_has_not_become_more_expensive(cold_start):
+def test_a_put_has_not_become_more_expensive():
     """Planted bug: storage does its housekeeping after every write."""
     for (scenario, counts), expected in zip(bytecodes.count().items(), PUT_BYTECODES, strict=True):
         assert 0 < counts[()] <= 1.04 * expected, scenario

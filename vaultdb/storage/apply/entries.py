@@ -46,7 +46,7 @@ def decode_entry(index: int, payload: bytes) -> DecodedEntry:
     try:
         return _decode(payload) if payload else DecodedEntry(0, [])
     except (DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise CorruptData(f"the log entry at index {index} is malformed ({error})") from error
+        raise CorruptData(f"the log entry at index {index} cannot be read ({error})") from error
 
 
 def decode_time(index: int, payload: bytes) -> tuple[int, int | None]:
