@@ -18,7 +18,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from bench.chaos.cluster import MachineAddress
-from bench.chaos.controls import with_planted_bug
+from bench.chaos.controls import WrongPushes, with_planted_bug
 from bench.chaos.mirrors import BOUNDS_S, read_mirrors
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import DirectTransport, OpTransport
@@ -30,6 +30,7 @@ from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.watchers import WATCHERS
 from bench.chaos.workload import conflated, feed, queued
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
+from bench.chaos.workload.collections import CollectionLoad, RedisTransport
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.limited import LimitedPutOp
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
@@ -82,6 +83,7 @@ class ClientProcessSpec(NamedTuple):
     """
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
+    has_collections: bool = False
 
 
 class ClientProcess:
@@ -153,6 +155,9 @@ class _ClientWorker:
             load.append(self._run_queued_writes(spec.first_id + _QUEUED_CLIENT))
         if kind is NativeOpTransport:
             load.append(self._run_client(_SENTINEL_CLIENT, SentinelTransport, spec.addresses, SentinelOp.generate))
+            if spec.has_collections:
+                redis = WrongPushes if spec.is_control else RedisTransport
+                load.append(CollectionLoad(self._record, self._stopping).run(redis, spec.addresses, self._generator))
         if issubclass(kind, AsyncClientTransport):
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))

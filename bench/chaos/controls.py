@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from bench.chaos.record import ClientRecord
 from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
+from bench.chaos.workload.collections import RedisTransport
 from bench.chaos.workload.historical import ReadThenOp
 from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import IncrementOp
@@ -68,6 +70,20 @@ class WrongHistory(_BuggyTransport):
         return result
 
 
+class WrongPushes(RedisTransport):
+    """Acknowledges some pushes without sending them, sends some twice, and sends some to the front of the list."""
+
+    async def call(self, *words: str | int) -> Any:
+        if words[0] in ("RPUSH", "XADD", "ZADD"):
+            if self.rng.random() < _BUG_CHANCE:
+                return 1
+            if self.rng.random() < _BUG_CHANCE:
+                await super().call(*words)
+            elif words[0] == "RPUSH" and self.rng.random() < _BUG_CHANCE:
+                words = ("LPUSH", *words[1:])
+        return await super().call(*words)
+
+
 PLANTED_BUGS: Mapping[str, type[_BuggyTransport]] = {
     "http": StaleReads,
     "native": DoubleIncrements,
@@ -86,6 +102,12 @@ _EXPECTED_MESSAGES = {
     "differences without a key": "the differences between",
 }
 """Maps each planted bug to a fragment of the message with which a checker reports it."""
+QUEUE_MESSAGES = {
+    "a lost element": "elements were lost",
+    "an element that is popped twice": "left the queue 2 times",
+    "elements out of order": "overtook",
+}
+"""The same for the bugs that are planted only if the cluster supports collections."""
 
 
 def with_planted_bug(name: str, transport: OpTransport) -> OpTransport:
@@ -99,6 +121,7 @@ def drop_watch_event(record: ClientRecord) -> None:
     del frames[changes[len(changes) // 2]]
 
 
-def undetected_bugs(messages: Sequence[str]) -> list[str]:
+def undetected_bugs(messages: Sequence[str], *, has_collections: bool = False) -> list[str]:
     """Returns the planted bugs that no checker reported."""
-    return [bug for bug, fragment in _EXPECTED_MESSAGES.items() if not any(fragment in message for message in messages)]
+    expected = _EXPECTED_MESSAGES | (QUEUE_MESSAGES if has_collections else {})
+    return [bug for bug, fragment in expected.items() if not any(fragment in message for message in messages)]

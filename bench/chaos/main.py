@@ -12,9 +12,9 @@ failed run is kept in build/chaos.
 
 The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
 members are also downgraded to it during the run. An even seed uses the current version with its newest formats, which
-read leases need. A multiple of four also requires tokens, and adds clients whose token has a low limit. How clients
-interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine cannot run it. It
-needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+read leases and Redis collections need. A multiple of four also requires tokens, and adds clients whose token has a low
+limit. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine
+cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ def main() -> int:
     faults = None if arguments.faults is None else arguments.faults.split(",")
     chaos_run = run(60 * arguments.minutes, arguments.seed, faults, store=arguments.store, is_control=arguments.control)
     if arguments.control:
-        missed = controls.undetected_bugs([violation.message for violation in violations(chaos_run)])
+        messages = [violation.message for violation in violations(chaos_run)]
+        missed = controls.undetected_bugs(messages, has_collections=not chaos_run.unsupported)
         print("\n".join(f"NOT FOUND: {bug}" for bug in missed) or "all planted violations were found")
         return 1 if missed else 0
     RECORDS_DIR.mkdir(parents=True, exist_ok=True)

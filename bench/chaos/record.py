@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from bench.chaos.transports.base import OpResult, OpTransport
 from bench.chaos.workload.base import OUTPUT_ERROR_CODES, WorkloadOp, WorkloadState
 from bench.checkers.history import HistoryResult, LockHold, RecordedOp
+from bench.checkers.queues import QueueHistory
 from bench.checkers.watches import WatchSegment
 from vaultdb.errors import Unknown, VaultError
 from vaultdb.runtime.clock import monotonic_ns
@@ -37,6 +38,8 @@ class ClientRecord:
     history_results: list[HistoryResult] = field(default_factory=list)
     queued_bursts: list[list[RecordedOp]] = field(default_factory=list)
     """The sequences of puts that were acknowledged within one term, and so must have been applied in that order."""
+    queues: dict[str, QueueHistory] = field(default_factory=dict)
+    """The pushes and pops of each Redis collection."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

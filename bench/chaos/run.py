@@ -16,13 +16,15 @@ from bench.chaos.controls import drop_watch_event
 from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
-from bench.chaos.workload import limited
+from bench.chaos.workload import collections, limited
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.mix import NEED_NEWEST_FORMATS
 from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import PutOp
 from bench.checkers.history import RecordedOp
+from bench.checkers.queues import QueueContents
 from bench.checkers.watches import WatchTrace
+from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
 
 T = TypeVar("T")
@@ -75,6 +77,8 @@ class ChaosRun:
     """Problems that were found during the run."""
     unsupported: Collection[str] = ()
     """The kinds of requests that this cluster must refuse, because they need newer data formats than it uses."""
+    queues: dict[str, QueueContents] = field(default_factory=dict)
+    """The final state of the Redis collections that served as queues."""
     local_reads: int = 0
     """The number of linearizable reads that nodes answered without asking the leader."""
     lease_holders: int | None = None
@@ -156,7 +160,7 @@ def run(
                 addresses, rate = list(cluster.addresses().values()), _RATE / len(transports)
                 spec = ClientProcessSpec(
                     transport, 100 * number, _CLIENTS, rate, seed + number, addresses, limited_token, is_control
-                )
+                )._replace(has_collections=cluster.is_new)
                 processes.append(ClientProcess(spec))
                 stack.callback(processes[-1].close)
         nemesis.run(seconds)
@@ -172,6 +176,9 @@ def run(
         chaos_run.records.append(probe)
         chaos_run.problems += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
         try:
+            if cluster.is_new:
+                with cluster.on_client_host():
+                    chaos_run.queues = asyncio.run(_read_queues(next(iter(cluster.addresses().values()))))
             state = cluster.digests()
         except TimeoutError as error:
             chaos_run.problems.append(str(error))
@@ -200,6 +207,17 @@ def _for_each_process(
             processes.remove(process)
             chaos_run.problems.append(f"the clients over {process.transport} have failed: {error!r}")
     return results
+
+
+async def _read_queues(address: MachineAddress) -> dict[str, QueueContents]:
+    deadline_ns = deadline_after_ms(_PROBE_TIMEOUT_MS)
+    while True:
+        try:
+            return await collections.read_contents(address)
+        except VaultError as error:
+            if ms_until(deadline_ns) <= 0:
+                raise TimeoutError(f"the collections cannot be read: {error}") from error
+            await asyncio.sleep(_PROBE_PAUSE_S)
 
 
 async def _probe(transports: Sequence[str], addresses: Sequence[MachineAddress]) -> ClientRecord:

@@ -6,7 +6,7 @@ import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from bench.checkers.history import Changes, ModelCommand, RecordedOp, binding, removed, visible
+from bench.checkers.history import UNMODELLED_PREFIX, Changes, ModelCommand, RecordedOp, binding, removed, visible
 from bench.checkers.replay import ExpiryRevision, HistoryReplay
 from bench.checkers.violations import format_changes
 from vaultdb.limits import TAPE_NUMBER_DIGITS
@@ -54,6 +54,8 @@ class RevisionAttributor:
         watch event nor an operation reveals them.
         """
         watched = self._watched.get(revision)
+        if watched and all(key.startswith(UNMODELLED_PREFIX) for key in watched):
+            return watched
         latest = self._account.states.latest
         claims = [(op, *op.command.step(latest)) for op in self._claims.get(revision, ())]
         for writer, output, changes in claims:

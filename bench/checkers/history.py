@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Protocol
 
+UNMODELLED_PREFIX = "collections/"
+"""The prefix of the keys whose changes are not attributed to operations, because events show only their summaries."""
+
 State = Mapping[str, str]
 """The contents of the store, as a map from key to value. A key that is attached to a lease has a second entry, under
 `binding(key)`, with the name of that lease. The last number of a tape is under `binding(prefix)`.

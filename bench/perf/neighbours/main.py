@@ -193,6 +193,8 @@ def main() -> int:
         if options.compare:
             programs[options.compare] = checkout(options.compare, Path(directory, "other"))
         stores = start_stores(stack, programs, () if options.compare else options.peers, has_tls="tls" in options.rows)
+        if options.compare and not (programs[options.compare] / "vaultdb/btree").exists():
+            del stores[options.compare].neighbours["lrange"]  # That version has no lists.
         found = measure(stores, options.rows, options.seconds, options.turns)
     print(tables.table(COLUMNS, [cells(found, row) for row in found]))
     return 0

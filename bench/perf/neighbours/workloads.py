@@ -10,6 +10,7 @@ import json
 import math
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from itertools import chain
 from typing import NamedTuple
 
 from bench.harness.cluster import wait_until
@@ -24,6 +25,7 @@ ROWS = {
     "bulk-write": "writes of 5,000 keys",
     "large-value": "values of 1 MB",
     "scan": "scans of 10,000 keys",
+    "lrange": "`LRANGE` of 200,000 elements",
     "expiry": "50,000 keys expire",
     "metrics": "metrics and status every second",
     "tls-idle": "none, with TLS",
@@ -73,6 +75,7 @@ def vaultdb(http: Address, resp: Address, tls: Address) -> Workload:
         "bulk-write": Neighbour(http, _sends(put(_keys("bulk", 5_000)))),
         "large-value": Neighbour(http, _sends(*large)),
         "scan": Neighbour(http, _sends(Exchange(scan, b'{"count":10000,'))),
+        "lrange": _long_list(resp),
         "expiry": _expiry(http, lambda keys, at_ms: put(keys, f"?ttl_ms={max(1, at_ms - wall_ms())}"), gone),
         "metrics": Neighbour(http, _sends(_http("GET", "/metrics"), _http("GET", "/status")), 1.0),
         "tls": _connections(tls, read),
@@ -95,6 +98,7 @@ def redis(address: Address, tls: Address) -> Workload:
         "pipeline": Neighbour(address, _sends(_pipeline())),
         "bulk-write": Neighbour(address, _sends(put(_keys("bulk", 5_000)))),
         "large-value": Neighbour(address, _sends(*large)),
+        "lrange": _long_list(address),
         "expiry": _expiry(address, put_expiring, [Exchange(redis_command("DBSIZE"), b":0\r\n")]),
         "tls": _connections(tls, read),
     }
@@ -141,6 +145,18 @@ def _expiry(address: Address, put: Callable[[Sequence[str], int], Exchange], gon
         wait_until(lambda: all(map(connection.matches, reversed(gone))), "the keys have expired", poll_ms=_POLL_MS)
 
     return Neighbour(address, run, math.inf, prepare)
+
+
+def _long_list(address: Address) -> Neighbour:
+    batches = [[*map(value_of, keys)] for keys in _batches("element", 200_000)]
+    read = Exchange(redis_command("LRANGE", "list", "0", "-1"), redis_command(*chain.from_iterable(batches)))
+
+    def prepare(connection: Connection) -> None:
+        if connection.matches(Exchange(redis_command("EXISTS", "list"), b":0\r\n")):
+            for number, batch in enumerate(batches, 1):
+                connection.check(Exchange(redis_command("RPUSH", "list", *batch), b":%d\r\n" % (number * len(batch))))
+
+    return Neighbour(address, _sends(read), prepare=prepare)
 
 
 def _connections(address: Address, read: Exchange) -> Neighbour:
