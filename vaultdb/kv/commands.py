@@ -28,6 +28,7 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
             | [k, STATE, EQUAL, [revision] | [revision, deadline_ms, lease]]    since version 4
             | [start, RANGE, EQUAL, [end, count, revision]]    since version 6: [start, end) has exactly `count` keys,
                                                and none was written after `revision`; b"" is no upper bound
+            | [k, TURN, EQUAL, ticket]         since version 7, and only as the first comparison: see turns.py
     op = [PUT, k, v] | [PUT, k, v, ttl_ms, lease] | [DELETE, k] | [GET, k] | [INCREMENT, k, delta, minimum, maximum]
        | [GET_REVISION, k]      returns the revision without the value, or 0 for a missing key
        | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
@@ -81,6 +82,7 @@ EXISTS: Final = 2
 STATE: Final = 3
 NUMBER: Final = 4
 RANGE: Final = 5
+TURN: Final = 6
 
 EQUAL: Final = 0
 NOT_EQUAL: Final = 1

@@ -10,6 +10,8 @@ REFUSED. It must not raise an error, because it is committed on every replica an
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -39,6 +41,7 @@ from vaultdb.kv.store import (
     Versioned,
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction, keys_expected_missing
+from vaultdb.kv.turns import TicketId, WaitingLine
 from vaultdb.kv.validation import RawArray, is_get_only_txn, is_valid_command, match_plain_write, match_put_only_txn
 from vaultdb.versions import (
     COMMANDS_WITH_AUTHORS,
@@ -84,6 +87,7 @@ class StateMachine:
         self._deduplicator = Deduplicator(state, self._deadlines, self._sessions, self._budget)
         self._pages = PageTable(state, self._deadlines)
         self._expirer = Expirer(state, self._deadlines, self._leases, self._sessions, self._deduplicator, self._pages)
+        self._line = WaitingLine(state)
         self._author = ""
         self._is_in_group = self._rejects_group = False
 
@@ -236,6 +240,12 @@ class StateMachine:
         self._state.revert()
         self._deadlines.reload()
         self._sessions.reload()
+        self._line.reload()
+
+    def take_granted_turns(self) -> Iterator[TicketId]:
+        """Yield and forget the tickets whose turn has begun (turns.py)."""
+        while self._line.granted:
+            yield self._line.granted.popleft()
 
     def _mark_group(self, *, begins: bool) -> None:
         """Begin or end a group. Only the budget that all replicas share decides whether it is rejected."""
@@ -346,6 +356,9 @@ class StateMachine:
         """
         match command:
             case [commands.TXN, compares, then, otherwise]:
+                if compares and compares[0][1] == commands.TURN:
+                    execute = partial(self._dispatch, [commands.TXN, compares[1:], then, otherwise], answer_bytes_max)
+                    return self._line.take_turn(compares[0][3], execute if len(compares) > 1 else None)
                 return execute_transaction(self._new_transaction(answer_bytes_max), compares, then, otherwise)
             case [commands.PUT, flat]:
                 return self._state.put(flat), None

@@ -15,6 +15,8 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "n" prefix                        the last number of a tape (kv/tapes.py)
     0x02 "o" key                           the id of the key's collection, and when to check it (kv/page_table.py)
     0x02 "p" collection name               a page (kv/pages.py)
+    0x02 "q"                               for each ticket in the waiting line (kv/turns.py): instance id, number,
+                                           deadline, length of its turn in ms (4), size (4) and hashes of its keys
     0x02 "r" collection stamp              deadline, number of pages: the reservation of a staged change
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
@@ -67,6 +69,7 @@ RESERVATIONS = b"r"
 GARBAGE = b"g"
 PAGES = b"\x02p"
 PAGES_END = b"\x02q"
+WAITING_LINE = b"\x02q"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"

@@ -18,6 +18,7 @@ The result's body has a third item if the ticket is in the line. A turn ends aft
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Any, NamedTuple
@@ -54,13 +55,13 @@ class WaitingLine:
 
     def __init__(self, state: ReplicatedState) -> None:
         self._state = state
-        self.granted: list[TicketId] = []
-        """The tickets whose turn has begun since the last write. This is not part of the replicated state."""
+        self.granted: deque[TicketId] = deque(maxlen=TICKETS_MAX)
+        """The latest tickets whose turn has begun. This is not part of the replicated state."""
         self.reload()
 
     def reload(self) -> None:
         self._tickets = list(_parse(self._state.row(rows.WAITING_LINE) or b""))
-        self.granted = []
+        self.granted.clear()
 
     def take_turn(self, operand: list[Any], execute: Callable[[], _Outcome] | None) -> _Outcome:
         """Call `execute` if it is the ticket's turn, and return the number of changed keys and the result's body. If
@@ -97,8 +98,8 @@ class WaitingLine:
         self._state.set_row(rows.WAITING_LINE, b"".join([ticket.packed() for ticket in line]) or None)
 
 
-def is_valid_operand(operand: object) -> bool:
-    if type(operand) is not list or [*map(type, operand)] != [int, int, int, bytes]:
+def is_valid_operand(operand: list[Any]) -> bool:
+    if [*map(type, operand)] != [int, int, int, bytes]:
         return False
     instance_id, number, hold_ms, key_hashes = operand
     count, rest = divmod(len(key_hashes), HASH_BYTES)

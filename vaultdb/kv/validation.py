@@ -12,7 +12,7 @@ from typing import Any, TypeGuard
 
 from vaultdb import decimals
 from vaultdb.btree.links import NAME_BYTES
-from vaultdb.kv import commands
+from vaultdb.kv import commands, turns
 from vaultdb.kv.commands import (
     APPEND,
     DELETE,
@@ -141,7 +141,7 @@ def _is_transaction(command: RawArray) -> bool:
     if type(compares) is not list or type(then) is not list or type(otherwise) is not list:
         return False
     for compare in compares:
-        if not _is_compare(compare):
+        if not _is_compare(compare) and not (compare is compares[0] and _is_turn(compare)):
             return False
     for op in then + otherwise:  # noqa: SIM110  a loop is faster than `all` for a few operations
         if not _is_op(op):
@@ -157,7 +157,7 @@ def _version_needed(command: RawArray) -> int:
     _, compares, then, otherwise = command if command[KIND_FIELD] == commands.TXN else (0, [], [command], [])
     targets = {target for _, target, _, _ in compares}
     kinds = {op[KIND_FIELD] for op in chain(then, otherwise)}
-    if not kinds.isdisjoint((commands.STORE, commands.PAGES, commands.COLLECT)):
+    if commands.TURN in targets or not kinds.isdisjoint((commands.STORE, commands.PAGES, commands.COLLECT)):
         return COMMANDS_WITH_COLLECTIONS
     if (
         RANGE in targets
@@ -318,6 +318,12 @@ def _is_compare(compare: object) -> bool:
     if target == NUMBER:
         return _is_decimal(operand)
     return _is_integer(operand, INTEGER_MIN) if target == REVISION else target == VALUE and type(operand) is bytes
+
+
+def _is_turn(compare: object) -> bool:
+    if type(compare) is not list or [*map(type, compare)] != [bytes, int, int, list]:
+        return False
+    return compare[1:3] == [commands.TURN, EQUAL] and turns.is_valid_operand(compare[3])
 
 
 def _is_range_state(operand: object) -> bool:

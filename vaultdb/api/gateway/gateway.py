@@ -118,7 +118,7 @@ class Gateway(AwaitableKeys):
         self._consensus = IpcChannel(consensus, instance_id, numbers, counters)
         self._storage = IpcChannel(storage, instance_id, numbers, counters)
         self._writes = WriteBatcher(self._consensus, counters)
-        self.turn_listeners: dict[int, Callable[[], None]] = {}
+        self.turn_listeners = self._writes.turn_listeners
         self._flush_soon = TickBatcher(loop, self._flush).schedule
         self._reads = ReadBatcher(
             loop, self._consensus, self._storage, counters, settings, applied, cache, lease, self._flush_soon

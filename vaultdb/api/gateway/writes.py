@@ -133,6 +133,8 @@ class WriteBatcher:
         """Maps the request number of each command in flight to the `propose` call that the command belongs to."""
         self._proposals: dict[int, ProposeMessage] = {}
         """Maps the request number of each command that has been sent to the PROPOSE message that carries it."""
+        self.turn_listeners: dict[int, Callable[[], None]] = {}
+        """For each ticket number, the function to call when its turn begins (kv/turns.py)."""
         self._batch: list[_PendingWrite] = []
         self._queued_batch: list[_PendingWrite] = []
         self.size_bytes = 0
@@ -249,7 +251,10 @@ class WriteBatcher:
         for request, outcome in outcomes:
             write = self.in_flight.pop(request, None)
             if write is None:
-                self._counters.stray += 1
+                if request > 0:
+                    self._counters.stray += 1
+                elif -request in self.turn_listeners:
+                    self.turn_listeners[-request]()
                 continue
             proposal = self._proposals.pop(request, None)
             if proposal is not None:

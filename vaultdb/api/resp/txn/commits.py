@@ -1,6 +1,7 @@
 """Commits the attempts of optimistic transactions, and decides when an attempt is retried after a conflict.
 
 One command commits all attempts of a round whose keys are disjoint. If it fails, each attempt commits separately.
+A write that fails then waits for its turn (tickets.py).
 """
 
 from __future__ import annotations
@@ -22,18 +23,22 @@ from vaultdb.api.resp.txn.attempt import (
     stored_reply,
     with_stored_reply,
 )
+from vaultdb.api.resp.txn.tickets import HOLD_MS, Ticket, turn_comparison
 from vaultdb.errors import Rejected, Unknown, VaultError
 from vaultdb.kv import commands
+from vaultdb.runtime.clock import wall_ms
+from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
 
 TRY_AGAIN = "TRYAGAIN"
 """The code of errors that may not recur on a retry. Redis uses it too."""
 ATTEMPTS_MAX = 64
 _IMMEDIATE_ATTEMPTS = 4
-"""The number of retries without a pause. Later ones back off exponentially, so that one of many competing transactions
-gets through.
+"""The number of retries without a pause. Later ones back off exponentially, because turns do not hold up plain writes,
+and do not exist before `cluster upgrade`.
 """
 _BACKOFF_S = 0.001
 _BACKOFF_DOUBLINGS_MAX = 5
+_HOLD_FACTOR_MAX = 16
 _MERGED_MAX = 64
 """The maximum number of transactions that commit with one command."""
 
@@ -72,6 +77,7 @@ class Committer:
             attempt = commit.attempt
             is_first = (
                 not attempt.conflicts
+                and not (attempt.transaction.ticket and attempt.transaction.ticket.is_in_line)
                 and attempt.transaction.idempotency_key is None
                 and not _message_keys(commit.command)
             )
@@ -82,12 +88,18 @@ class Committer:
                 keys.update(used_keys)
             else:
                 self._commit(*commit)
+        if len(merged) < 2:
+            self._merged_max = max(self._merged_max, 2)
+            self._commit_each(merged)
+            return
+        claimed = [key for commit in merged for key in _turn_keys(commit.attempt)]
+        turn = [turn_comparison(claimed)] if claimed else []
         try:
             command = commands.txn(
-                [compare for commit in merged for compare in commit.command.compares],
+                turn + [compare for commit in merged for compare in commit.command.compares],
                 [operation for commit in merged for operation in commit.command.then],
             )
-        except Rejected:  # there is nothing to merge, or the command is too large
+        except Rejected:  # the command is too large
             self._commit_each(merged)
         else:
             merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
@@ -98,9 +110,9 @@ class Committer:
             self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
             for attempt, replies, _ in commits:
                 attempt.callback(TxnResult(replies, outcome.revision))
-        elif len(commits) == 1 or isinstance(outcome, Unknown):
-            for attempt, replies, _ in commits:
-                self._on_commit(attempt, replies, outcomes)
+        elif isinstance(outcome, Unknown):
+            for attempt, _, _ in commits:
+                attempt.callback(outcome)
         else:  # the merged command had no effect
             self._merged_max = max(1, self._merged_max // 2)
             self._commit_each(commits)
@@ -126,14 +138,21 @@ class Committer:
                 )
                 return
             command = with_stored_reply(command, reply)
+        ticket = transaction.ticket if command.compares and (keys := _turn_keys(attempt)) else None
+        if ticket is not None:
+            command = command._replace(compares=[ticket.claim(keys, _hold_ms(attempt)), *command.compares])
         proposal: list[commands.Command] = [command]
         if sent := _message_keys(command):
             proposal.append(commands.delete(sent))
         idempotency_keys = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
-        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), idempotency_keys)
+        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies, ticket), idempotency_keys)
 
-    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[WriteOutcome]) -> None:
+    def _on_commit(
+        self, attempt: TxnAttempt, replies: list[Reply], ticket: Ticket | None, outcomes: list[WriteOutcome]
+    ) -> None:
         outcome = outcomes[0]
+        if ticket is not None:
+            ticket.update(outcome)
         if isinstance(outcome, VaultError):
             attempt.callback(outcome)
         elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
@@ -141,9 +160,17 @@ class Committer:
         elif outcome.succeeded:
             attempt.callback(TxnResult(replies, outcome.revision))
         else:
-            self.retry(attempt)
+            self._retry(attempt)
 
     def retry(self, attempt: TxnAttempt) -> None:
+        """Retry an attempt that has noticed a conflict before its commit."""
+        if attempt.transaction.ticket is not None and (keys := _turn_keys(attempt)):
+            attempt.transaction.ticket.join(keys, _hold_ms(attempt))
+        if attempt.transaction.idempotency_key is not None:
+            attempt.conflicts -= 1  # This attempt's key is unused. If it were skipped, a resend could commit under it.
+        self._retry(attempt)
+
+    def _retry(self, attempt: TxnAttempt) -> None:
         """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
         attempt.conflicts += 1
         if attempt.conflicts == ATTEMPTS_MAX:
@@ -155,13 +182,31 @@ class Committer:
             )
             attempt.callback(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
             return
-        attempt.read_level = attempt.transaction.level
-        attempt.reset()
+        ticket, restart = attempt.transaction.ticket, partial(self._restart, attempt)
+        resume = restart if ticket is None else partial(ticket.wait, restart)
         doublings = min(attempt.conflicts - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
         if doublings > 0:
-            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
+            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, resume)
         else:
-            self._schedule(attempt)
+            resume()
+
+    def _restart(self, attempt: TxnAttempt) -> None:
+        attempt.read_level = attempt.transaction.level
+        attempt.reset()
+        self._schedule(attempt)
+
+
+def _turn_keys(attempt: TxnAttempt) -> list[bytes]:
+    """Return the keys at which an attempt takes turns. They include those that its scripts have not declared."""
+    transaction = attempt.transaction
+    if transaction.ticket is None or transaction.node.commands_in_use < COMMANDS_WITH_COLLECTIONS:
+        return []
+    return transaction.writable(attempt.keys)
+
+
+def _hold_ms(attempt: TxnAttempt) -> int:
+    """Return how long the next turn may last. It must suffice for a slow script, and on a cluster with slow commits."""
+    return HOLD_MS * min(1 + attempt.conflicts, _HOLD_FACTOR_MAX) + 2 * max(0, wall_ms() - attempt.now_ms)
 
 
 def _message_keys(command: commands.Txn) -> list[bytes]:
