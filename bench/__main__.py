@@ -52,6 +52,7 @@ GROUPS = {
         "lua-scripts": Benchmark(
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
+        "collections": Benchmark("perf.collections", "commands on large collections, beside Redis", _OTHER_STORES[1:]),
         "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),

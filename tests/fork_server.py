@@ -189,6 +189,8 @@ def _import_programs() -> None:
             importlib.import_module(module.name)
     for name in ("vaultdb.supervisor.entry_points", "monitor.server", "requirements.environment", "tests.processes"):
         importlib.import_module(name)
+    # Most nodes never get a Redis client, and a script process would cost more than the rest of their start.
+    importlib.import_module("vaultdb.api.resp.server").SCRIPTS_DELAY_S = 3_600
     gc.freeze()
     gc.enable()
 

@@ -84,7 +84,7 @@ def test_a_pipeline_is_not_split_when_the_cluster_fails(error: Exception) -> Non
         client = PatientClient()
         client.node.error_after_write = error
         assert all(reply.endswith("lost") for reply in await client.ask(*[("HINCRBY", "h", "n", 1)] * 4))
-        assert commits(client.node) == 1
+        assert client.node.backends.revision == 1
 
     asyncio.run(run())
 

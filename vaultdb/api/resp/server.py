@@ -21,7 +21,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.runtime.logs import logger
 
 _RETRY_S = 5
-_SCRIPTS_DELAY_S = 3
+SCRIPTS_DELAY_S = 3
 """The script process starts with the first Redis connection, or this long after the node, whose start it would slow."""
 
 
@@ -55,7 +55,7 @@ class RedisServer:
         self._listen_error: str | None = None
         """The reason why the port could not be opened, or None."""
         self._retry_ns = 0
-        self._scripts_start_ns: int | None = monotonic_ns() + _SCRIPTS_DELAY_S * NS_PER_S
+        self._scripts_start_ns: int | None = monotonic_ns() + SCRIPTS_DELAY_S * NS_PER_S
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest, IoFailed
-from vaultdb.kv.machine import Result, StateMachine
+from vaultdb.kv.machine import DONE, Result, StateMachine
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.runtime.histograms import Histogram
 from vaultdb.runtime.slices import Slice
@@ -59,6 +59,8 @@ class Applier:
         self._counters = counters
         self._written_index = machine.applied_index
         self._results: dict[int, list[Result]] = {}
+        self._api_instance_id: int | None = None
+        """The api process that made this node's latest proposal. It is notified of its turns (kv/turns.py)."""
         self._read_bytes = 0
         self._backlog: deque[tuple[int, bytes]] = deque()
         self.is_at_hash_point = False
@@ -139,6 +141,9 @@ class Applier:
         results, self._results = self._results, {}
         if results:
             self.latencies.observe(monotonic_ns() - began_ns, sum(map(len, results.values())))
+        for instance_id, number in self._machine.take_granted_turns():
+            if instance_id == self._api_instance_id:
+                results.setdefault(instance_id, []).append([-number, DONE, 0, 0])
         return results
 
     def _apply_entry(self, index: int, payload: bytes) -> None:
@@ -168,6 +173,7 @@ class Applier:
                 results = machine.apply(requests, is_origin=is_origin)
             self._counters.commands_total += len(results)
             if is_origin and results:
+                self._api_instance_id = instance_id
                 self._results.setdefault(instance_id, []).extend(results)
         self._read_bytes += machine.read_bytes
 

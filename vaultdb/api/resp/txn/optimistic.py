@@ -177,9 +177,9 @@ class OptimisticExecutor:
         transaction = attempt.transaction
         if attempt.restarts > ATTEMPTS_MAX:
             attempt.callback(CommandError(f"{TRY_AGAIN} other writes kept changing the keys; nothing was changed"))
-        elif transaction.writes and transaction.idempotency_key is None:
+        elif transaction.writes:
             self._commits.retry(attempt)
-        else:  # Counting a conflict would skip an idempotency key, under which an earlier request may have succeeded.
+        else:
             attempt.read_level = transaction.level
             attempt.reset()
             self._schedule(attempt)
