@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from tests.kv.node import FINGERPRINT, Node, by_key, by_session
 from vaultdb.kv import commands as c
 from vaultdb.kv.machine import DONE, FAILED, REFUSED
+from vaultdb.versions import NEWEST
 
 OVER = 2**63
 
@@ -213,3 +214,17 @@ def check(request: Any) -> None:
 def test_the_unmutated_seed_requests_are_valid(request_: Any) -> None:
     ((_, outcome, *_),) = a_node().entry(request_)
     assert outcome == DONE
+
+
+def test_operations_on_collections_survive_any_field() -> None:
+    name, page = b"n" * 12, b"\xff" * 4 + b"n" * 17
+    store = [c.STORE, b"k", b"v", name + page, 1, 0, 0]
+    pages = [c.PAGES, b"k", name, name[:8], [name, page], b"", name, 0, False]
+    for op in (store, pages):
+        for at in range(1, len(op) + 1):
+            for wrong in (None, True, -1, 1, OVER, b"", b"x", "text", [], [name], [b"x", page], [name, 1]):
+                node = Node(in_use=NEWEST)
+                outcome = node.do([c.TXN, [], [store, [*op[:at], wrong, *op[at + 1 :]]], []])[0]
+                assert outcome == REFUSED or type(wrong) is type(op[at])
+                assert bool(node.store.data) == (outcome == DONE)
+                node.entry(at=100)

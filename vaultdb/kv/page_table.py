@@ -23,11 +23,12 @@ from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
-from vaultdb.kv.store import Versioned, root_of
+from vaultdb.kv.store import Versioned, root_of, stored_bytes
 
 OWNER_CHECK_MS = 600_000
 RESERVATION_MS = 60_000
 """The time that may pass between two commands of a staged change."""
+_STEP_OWNERS = 64
 STEP_PAGES = 256
 _STEP_BYTES = 2 * limits.MIB
 _STEP_MS = 10
@@ -86,11 +87,16 @@ class PageTable:
 
     def expire(self) -> None:
         """Do one bounded step of the work that is due."""
-        for deadline_ms, _, key, _ in self._deadlines.due(READ_KEYS, (rows.OWNERS,)):
+        read_bytes = 0
+        for deadline_ms, _, key, _ in self._deadlines.due(_STEP_OWNERS, (rows.OWNERS,)):
             self._deadlines.remove(rows.OWNERS, deadline_ms, key)
-            self.update_owners({key: self._state.read(key)})
+            found = self._state.read(key)
+            self.update_owners({key: found})
             if (row := self._state.row(rows.owner(key))) is not None:
                 self._set_owner(key, row[:ID_BYTES])
+            read_bytes += 0 if found is None else stored_bytes(found)
+            if read_bytes > _STEP_BYTES:
+                break
         for deadline_ms, _, reserved, _ in self._deadlines.due(READ_KEYS, (rows.RESERVATIONS,)):
             self._end_reservation(reserved, deadline_ms)
             self._discard(reserved)
