@@ -266,8 +266,8 @@ class _RunnerSlot:
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            replies, command = fields
-            outcome = JobDone([*map(EncodedReply, replies)], None if command is None else decode_txn(command))
+            replies, command, *rest = fields
+            outcome = JobDone([*map(EncodedReply, replies)], command and decode_txn(command), *rest)
         batch.set_outcome(index, outcome)
 
     def _on_end(self) -> None:
