@@ -243,6 +243,41 @@ def test_results_larger_than_a_message_come_in_several(node: StorageNode) -> Non
     assert [value for value, _ in results] == [value for _, value in values]
 
 
+def stop_the_timers(monkeypatch):
+    now_ns = process_module.monotonic_ns()
+    monkeypatch.setattr(process_module, "monotonic_ns", lambda: now_ns)
+
+
+def test_no_request_waits_for_the_housekeeping_timer(node, monkeypatch):
+    """Planted bug: a long request becomes a job only when housekeeping is due anyway."""
+    stop_the_timers(monkeypatch)
+    engine = Engine(node.node.database_dir, node.node.config.storage)
+    storage = StorageProcess(node.node, engine, node.context)
+
+    def expect(peer, kind):
+        wait_until(lambda: storage.run_once() or peer.socket.poll(0), f"{kind} arrives")
+        return peer.expect(kind)
+
+    try:
+        expect(node.consensus, ipc.Subscribe)
+        requests = [
+            (ipc.Values, ipc.Read, [b"a"] * 501),
+            (ipc.Page, ipc.Scan, 0, b"", b"", 9, 0, 0),
+            (ipc.Document, ipc.Usage, b"", b"", b"/", False, 9),
+            (ipc.HistoryReply, ipc.HistoryQuery, ipc.VALUE, b"a", b"b", 1, ipc.NOW, 1),
+        ]
+        for index, (reply, request, *fields) in enumerate(requests, 1):
+            node.api.request(request, index, 0, in_ms(PATIENCE_MS), *fields)
+            storage.run_once()
+            node.consensus.stream(index, [others(put(b"a", b"1"))])
+            expect(node.api, reply)
+        node.api.request(ipc.Digest)
+        expect(node.api, ipc.DigestReply)
+    finally:
+        storage.close()
+        engine.close()
+
+
 def test_consensus_is_notified_immediately_of_an_earlier_deadline(
     node: StorageNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -251,7 +286,7 @@ def test_consensus_is_notified_immediately_of_an_earlier_deadline(
     Planted bug: the new deadline is sent only with the next regular report, so a key with a short TTL lives 100 ms too
     long.
     """
-    monkeypatch.setattr(process_module, "_REPORT_INTERVAL_NS", 1 << 60)
+    stop_the_timers(monkeypatch)
     engine = Engine(node.node.database_dir, node.node.config.storage)
     storage = StorageProcess(node.node, engine, node.context)
 

@@ -12,7 +12,7 @@ Everything else is in `_do_housekeeping`, which small writes and reads run only 
 one slice to the jobs (runtime/slices.py), which are the long reads and the background work.
 
 A crash loses RocksDB's unflushed writes. The process then starts at an older, consistent position, reports it in
-SUBSCRIBE, and receives the rest again.
+Subscribe, and receives the rest again.
 
 To install a snapshot, the process closes everything, swaps the directories, and opens everything again, including its
 sockets. To the api and consensus, this looks like a restart.
@@ -227,7 +227,7 @@ class StorageProcess:
         self._results = ResultSender(partial(self._waiter.send, self._router, ipc.API), self._counters)
         self._received: deque[tuple[ipc.Entries, int]] = deque()
         """The messages that wait to be applied, with their sizes. Consensus sends at most APPLY_WINDOW_BYTES of
-        unapplied entries after each SUBSCRIBE, which bounds this queue.
+        unapplied entries after each Subscribe, which bounds this queue.
         """
         self._subscribe_due = False
         self._report_due = False
@@ -264,7 +264,7 @@ class StorageProcess:
             self._check_for_reconnect()
         if self._router in ready:
             self._serve_requests()
-        if now_ns >= self._due_ns or now_ns >= self._housekeeping_ns or self._scheduler.busy:
+        if now_ns >= self._due_ns or now_ns >= self._housekeeping_ns or self._reads.has_new_work:
             self._do_housekeeping(now_ns)
         LOOP_TIMER.finish()
 
@@ -367,10 +367,7 @@ class StorageProcess:
         self._unreported_bytes += taken_bytes
         for instance_id, answers in results.items():
             self._results.send(instance_id, answers, now_ns, self._arrived_ns)
-        had_waiting_reads = self._reads.reads_waiting
         self._reads.answer_ready(now_ns)
-        if had_waiting_reads:
-            self._reads.advance(now_ns)  # This queues the long ones as jobs.
         return True
 
     def _write_applied(self) -> dict[int, list[Result]] | None:
@@ -389,7 +386,7 @@ class StorageProcess:
         return results
 
     def _on_install(self, install: ipc.Install) -> None:
-        """Handle an INSTALL message. Raise CorruptData if the snapshot is needed but unusable.
+        """Handle an Install message. Raise CorruptData if the snapshot is needed but unusable.
 
         A missing snapshot may have been replaced by a newer one, so the process subscribes again after a pause, and
         lets consensus decide.
@@ -439,7 +436,6 @@ class StorageProcess:
                     self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply))
                 case _:
                     self._warn_unreadable("requests")
-        self._reads.advance(now_ns)
         self._serving_ns = monotonic_ns() - now_ns
 
     def _reply(self, message: ipc.Message) -> None:
@@ -477,7 +473,7 @@ class StorageProcess:
             self._waiter.note_send(self._consensus)
 
     def _report(self) -> None:
-        """Send SUBSCRIBE after every reconnect, since consensus may have restarted. Otherwise send APPLIED if it is
+        """Send Subscribe after every reconnect, since consensus may have restarted. Otherwise send Applied if it is
         due.
 
         A message that cannot be sent stays due, and is sent later with the position at that time.

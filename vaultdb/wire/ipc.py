@@ -8,7 +8,8 @@ Packed payloads inside these messages
     PROPOSAL  = [[request, command], ...]
         Written by the api, and decoded by storage. A pair may have a deduplication key as its third element
         (kv/deduplication.py). A string in the list is the name of the token that the following requests came with.
-        Programs that know only version 3 of the commands ignore it.
+        Programs that know only version 3 of the commands ignore it. True and false enclose the commands of one client
+        request, which share a budget (kv/budget.py).
     ENTRY     = [stamp_ms, [[origin, instance_id, batch, PROPOSAL], ...]], optionally followed by behind_ms
         Written by the leader's consensus. origin: the id of the node whose api proposed. stamp_ms: the log time
         (consensus/requests/log_time.py). behind_ms: how far that is behind the leader's wall clock, if the offset has

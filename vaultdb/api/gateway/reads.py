@@ -13,9 +13,9 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel, MakeRequest
@@ -36,9 +36,9 @@ from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.lease import SharedLease
 
 FETCH_KEYS_MAX = 500
-"""The maximum number of keys from different reads that are combined into one READ message."""
+"""The maximum number of keys from different reads that are combined into one Read message."""
 FETCH_RESEND_MS = 1_000
-"""A READ message to storage is resent after this time without a reply; a healthy storage process replies sooner. A READ
+"""A Read message to storage is resent after this time without a reply; a healthy storage process replies sooner. A Read
 that waits for a revision is resent only if storage dies, because otherwise every copy would stay queued there.
 """
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
@@ -65,7 +65,7 @@ _ErrorFactory = Callable[[], Exception]
 """Creates a new error for each read, because a shared exception would accumulate tracebacks."""
 
 
-class ClientRead(NamedTuple):
+class ClientRead(Struct):
     """One caller's read of one or more keys from a consistent state."""
 
     keys: Sequence[bytes]
@@ -81,8 +81,7 @@ class ClientRead(NamedTuple):
             self.stages.enter(API, now_ns)
 
 
-@dataclass(slots=True, eq=False)
-class ReadQuery:
+class ReadQuery(Struct, eq=False):
     """A `PendingMessage` that serves many reads. Unlike `IpcQuery` it uses callbacks, which are faster than a
     future.
     """
@@ -264,6 +263,8 @@ class ReadBatcher:
         if self._local:
             reads, self._local = self._local, []
             self._serve(reads, ReadIndex(0, None), deadline_ns)
+        if not self._waiting:
+            return
         if NO_BOUND in self._waiting and self._lease is not None:
             self._lease.record_read(boot_ns() // NS_PER_US)
             if (index := self._leased_index()) is not None:
@@ -379,8 +380,10 @@ class ReadBatcher:
             else:
                 hits.append((read, ReadValues(*cached, index.age_ms)))
                 self.cached += len(read.keys)
-        self._fetch(deadline_ns, misses, index)
-        self._complete(hits)
+        if misses:
+            self._fetch(deadline_ns, misses, index)
+        if hits:
+            self._complete(hits)
 
     def _fetch(self, deadline_ns: int, reads: Sequence[ClientRead], index: ReadIndex) -> None:
         """Ask storage for the values, in as few messages as they fit into."""

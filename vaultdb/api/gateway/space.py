@@ -126,7 +126,7 @@ class SpaceManager:
             logger("api").info("compaction finished", index=index)
 
     async def _await_log(self, index: int, field: str, message: str) -> int:
-        """Repeatedly ask the consensus process to start a new log segment (ROLL_LOG), until the log index in the
+        """Repeatedly ask the consensus process to start a new log segment (RollLog), until the log index in the
         reply's field `field` has reached `index`. Return that log index. Raises Unavailable with `message` after
         LOG_WAIT_MS.
         """

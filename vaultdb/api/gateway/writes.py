@@ -5,9 +5,10 @@ a rejection or a timeout.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
 
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
@@ -51,9 +52,8 @@ _IDEMPOTENCY_KEY_BYTES = 384
 """The maximum encoded size of an idempotency key with its fingerprint."""
 
 
-@dataclass(slots=True, eq=False)
-class ProposeMessage:
-    """A `PendingMessage` of kind PROPOSE, which carries a batch of commands."""
+class ProposeMessage(Struct, eq=False):
+    """A `PendingMessage` of kind Propose, which carries a batch of commands."""
 
     deadline_ns: int
     queued: bool
@@ -95,8 +95,7 @@ class ProposeMessage:
             self.complete(self.requests, partial(Unavailable, message))
 
 
-@dataclass(slots=True, eq=False)
-class _PendingWrite:
+class _PendingWrite(Struct, eq=False):
     """The commands of one call of `propose`. If they fit into one message, they are all committed or none is."""
 
     first: int
@@ -132,7 +131,7 @@ class WriteBatcher:
         self.in_flight: dict[int, _PendingWrite] = {}
         """Maps the request number of each command in flight to the `propose` call that the command belongs to."""
         self._proposals: dict[int, ProposeMessage] = {}
-        """Maps the request number of each command that has been sent to the PROPOSE message that carries it."""
+        """Maps the request number of each command that has been sent to the Propose message that carries it."""
         self.turn_listeners: dict[int, Callable[[], None]] = {}
         """For each ticket number, the function to call when its turn begins (kv/turns.py)."""
         self._batch: list[_PendingWrite] = []
@@ -316,7 +315,7 @@ def _outcome_of(
 ) -> WriteOutcome:
     """Convert a result from storage to a WriteResult or an error."""
     if outcome == ipc.DONE:
-        return WriteResult(revision, keys, False, body, replayed)
+        return tuple.__new__(WriteResult, (revision, keys, False, body, replayed))  # This is twice as fast.
     if outcome == ipc.FAILED:
         return decode_failure(body, revision, replayed)
     # The api proposes only well-formed commands, so this one needs a newer version than the cluster uses.

@@ -10,7 +10,7 @@ from vaultdb.api.model.results import Fields
 from vaultdb.config import LogLevel
 from vaultdb.kv.retention import PrefixRule
 
-# The names of operations in the ADMIN message to the consensus process (wire/ipc.py).
+# The names of operations in the Admin message to the consensus process (wire/ipc.py).
 MEMBERS = "members"
 MEMBERS_HERE = "members_here"
 CHANGE = "change"

@@ -40,7 +40,7 @@ EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]
 
 
 class ChangesReply(NamedTuple):
-    """The fields of a CHANGES message from storage (wire/ipc.py)."""
+    """The fields of a Changes message from storage (wire/ipc.py)."""
 
     revision: int
     oldest: int

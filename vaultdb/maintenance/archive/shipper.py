@@ -170,7 +170,7 @@ class LogShipper:
 
 
 def _has_only_keepalives(payload: bytes) -> bool:
-    """Return whether a log entry (ENTRIES in wire/ipc.py) does nothing but renew leases and sessions."""
+    """Return whether a log entry (Entries in wire/ipc.py) does nothing but renew leases and sessions."""
     with contextlib.suppress(ValueError, TypeError, LookupError):  # It is not an entry with valid commands.
         requests = (request for *_, batch in msgpack.unpackb(payload)[1] for request in msgpack.unpackb(batch))
         return all(isinstance(request, str) or request[1][0] in _KEEPALIVES for request in requests)

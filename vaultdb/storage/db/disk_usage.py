@@ -1,4 +1,4 @@
-"""Serves DISK: it reports what takes up the space in a node's directory."""
+"""Serves Disk: it reports what takes up the space in a node's directory."""
 
 from __future__ import annotations
 

@@ -93,14 +93,21 @@ class EventHistory:
         ):
             return self._clear(revision)
         rows: dict[bytes, bytes | None] = {}
-        added_bytes = 0
+        oldest, size_bytes, count = self.extent
         for first, packed in _pack_rows(events):
             key = history_key(first)
             rows[key] = packed
-            added_bytes += len(key) + len(packed)
-        oldest, size_bytes, count = self.extent
-        grown = HistoryExtent(oldest, size_bytes + added_bytes, count + len(rows))
-        return self._trimmed(rows, grown, before, revision)
+            size_bytes += len(key) + len(packed)
+        added, trimmed = len(rows), 0
+        while oldest <= before and (revision - oldest >= self._revisions_max or size_bytes > self._bytes_max):
+            first, row_bytes = self._oldest_row(trimmed)
+            rows[history_key(first)] = None
+            trimmed += 1
+            size_bytes -= row_bytes
+            oldest = self._oldest_row(trimmed)[0] if count > trimmed else before + 1
+        extent = HistoryExtent(oldest, size_bytes, count + added - trimmed)
+        rows[HISTORY_KEY] = HISTORY_EXTENT.pack(*extent)
+        return HistoryUpdate(rows, extent, trimmed)
 
     def commit(self, update: HistoryUpdate) -> None:
         """Record that `update` has been written."""
@@ -171,22 +178,6 @@ class EventHistory:
             rows[HISTORY_KEY] = None
         return HistoryUpdate(rows, HistoryExtent(revision + 1, 0, 0), 0)
 
-    def _trimmed(
-        self, rows: dict[bytes, bytes | None], grown: HistoryExtent, before: int, revision: int
-    ) -> HistoryUpdate:
-        oldest, size_bytes, count = grown
-        added, trimmed = len(rows), 0
-        while oldest <= before and (revision - oldest >= self._revisions_max or size_bytes > self._bytes_max):
-            first, row_bytes = self._oldest_row(trimmed)
-            rows[history_key(first)] = None
-            trimmed += 1
-            size_bytes -= row_bytes
-            count -= 1
-            oldest = self._oldest_row(trimmed)[0] if count > added else before + 1
-        extent = HistoryExtent(oldest, size_bytes, count)
-        rows[HISTORY_KEY] = HISTORY_EXTENT.pack(*extent)
-        return HistoryUpdate(rows, extent, trimmed)
-
     def _oldest_row(self, position: int) -> tuple[int, int]:
         """Return (first revision, size in bytes) of one of the history's RocksDB records. `position` counts from 0 for
         the oldest record, and the record must exist.
@@ -211,15 +202,13 @@ class EventHistory:
                 low = key_after(found)
 
 
-def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:
-    """Pack events into RocksDB values of limited size, and yield each value with the revision of its first event."""
+def _pack_rows(events: Sequence[Event]) -> list[tuple[int, bytes]]:
+    """Pack events into RocksDB values of limited size, and return each with the revision of its first event."""
     packed = pack(events)
     if len(packed) <= ROW_BYTES_MAX or len(events) == 1:
-        yield events[0][EVENT_REVISION], packed
-        return
+        return [(events[0][EVENT_REVISION], packed)]
     middle = len(events) // 2
-    yield from _pack_rows(events[:middle])
-    yield from _pack_rows(events[middle:])
+    return _pack_rows(events[:middle]) + _pack_rows(events[middle:])
 
 
 def _erase_value(flat: Sequence[Any], key: bytes) -> list[Any]:

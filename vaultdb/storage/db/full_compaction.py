@@ -1,4 +1,4 @@
-"""Serves COMPACT: it rewrites the whole database, so that no file contains deleted, overwritten or purged values.
+"""Serves Compact: it rewrites the whole database, so that no file contains deleted, overwritten or purged values.
 
 A compaction needs space for its output until its input is deleted. The keys are therefore compacted in order, a few
 table files at a time, and the free space is checked before each step. If there is no room for a step, the live records

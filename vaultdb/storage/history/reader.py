@@ -1,4 +1,4 @@
-"""Serves HISTORY_QUERY: it chooses a search for each query about an earlier revision, and runs it a little at a time.
+"""Serves HistoryQuery: it chooses a search for each query about an earlier revision, and runs it a little at a time.
 
 The queries take turns, one short step at a time, so even the longest history does not delay other requests. Each query
 reads its own snapshot of the database, so it still sees rows that are trimmed meanwhile.

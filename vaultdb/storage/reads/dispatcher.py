@@ -51,6 +51,8 @@ class ReadDispatcher:
         self._counters = counters
         self._scheduler = scheduler
         self._now_ns = 0
+        self.has_new_work = False
+        """Whether a long request has begun since the last `advance`."""
         self._waiting = ReadWaitQueue()
         self._digests = DigestQueue(engine, reply)
         self._values = ValueReader(store, counters, reply)
@@ -84,7 +86,7 @@ class ReadDispatcher:
         """Answer the message, or hold it until it can be answered. Return False if this class does not handle it."""
         match message:
             case ipc.Scan() if message.view:
-                self._scans.begin(message, now_ns)
+                self._begin(message, now_ns)
             case ipc.StateQuery():
                 self._begin_or_wait(message, now_ns)
             case ipc.Release():
@@ -92,6 +94,7 @@ class ReadDispatcher:
             case ipc.PollChanges():
                 self._polls.submit(message, now_ns)
             case ipc.Digest():
+                self.has_new_work = True
                 if not self._digests.add(message):
                     self._counters.digests_dropped_total += 1
             case _:
@@ -108,7 +111,7 @@ class ReadDispatcher:
         """Drop what has expired, and queue a job for each kind of long request that has work. Call this before each
         slice of the scheduler.
         """
-        self._now_ns = now_ns
+        self._now_ns, self.has_new_work = now_ns, False
         self._waiting.sweep(now_ns)
         self._polls.advance(now_ns)
         self._scans.sweep(now_ns)
@@ -146,11 +149,15 @@ class ReadDispatcher:
         match request:
             case ipc.Read():
                 self._values.begin(request)
+                self.has_new_work |= self._values.busy
+                return
             case ipc.ReadPages():
                 self._reply(read_pages(request, self._store, self._scans, now_ns))
+                return
             case ipc.Scan():
                 self._scans.begin(request, now_ns)
             case ipc.HistoryQuery():
                 self._history_reader.begin(request)
             case ipc.Usage():
                 self._usage.begin(request)
+        self.has_new_work = True

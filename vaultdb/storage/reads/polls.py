@@ -1,4 +1,4 @@
-"""Serves POLL_CHANGES, the long poll by which the api follows the changes for its watches."""
+"""Serves PollChanges, the long poll by which the api follows the changes for its watches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Serves SCAN: it returns a page of a key range, or counts its keys, from a snapshot of the database (a "view").
+"""Serves Scan: it returns a page of a key range, or counts its keys, from a snapshot of the database (a "view").
 
 The scans take turns, and each step reads a limited number of rows for one of them. A range of any size therefore delays
 no other request, and takes no more memory than a page.

@@ -1,4 +1,4 @@
-"""Serves USAGE: it adds up the keys under a prefix, and their bytes, by their next path segment.
+"""Serves Usage: it adds up the keys under a prefix, and their bytes, by their next path segment.
 
 The work of a query is bounded, however many keys there are. It first counts every key, which is all that a small range
 needs. After _EXACT_WORK, it counts only the first keys of each folder and skips the others, and after _WORK_MAX it
@@ -161,7 +161,7 @@ class _Tally:
 
 
 class UsageReader:
-    """Runs USAGE queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
+    """Runs Usage queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
 
     def __init__(self, engine: Engine, reply: ipc.Send) -> None:
         self._engine = engine

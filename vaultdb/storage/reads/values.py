@@ -1,4 +1,4 @@
-"""Serves READ: it returns the values of a list of keys, all as of the same log index.
+"""Serves Read: it returns the values of a list of keys, all as of the same log index.
 
 A read of many keys runs in steps. The writes between these steps also update the values that it has collected, so its
 reply shows the state at its last step.
