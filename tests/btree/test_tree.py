@@ -65,7 +65,7 @@ def store():
 
 def large_map(store, count=30_000):
     collection = Collection.new("hash", store)
-    collection.trees[0].extend([b"%06d" % number for number in range(count)], [bytes(100)] * count)
+    collection.trees[0].extend((b"%06d" % number, bytes(100)) for number in range(count))
     return store.commit(collection)
 
 
@@ -113,7 +113,7 @@ def test_large_members_stay_out_of_the_root(store, count):
 def test_the_stored_format(monkeypatch, store):
     use_tiny_pages(monkeypatch)
     collection = Collection.new("set", store)
-    collection.trees[0].extend([b"a" * 20, b"b" * 20], [b"", b""])
+    collection.trees[0].extend([(b"a" * 20, b""), (b"b" * 20, b"")])
     changes = collection.changes(iter([b"1" * 12, b"2" * 12]).__next__)
     top = b"\x94\x01\x92\xc4\x00\xc4\x01b\x92\x01\x01\x92\x18\x18"
     assert changes.root == b"\0\0\0\x02" + b"1" * 12 + b"2" * 12 + b"\x93\xa3set\xc4\x00\x91" + top

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, islice, pairwise
 from os.path import commonprefix
 from typing import Any
 
@@ -82,6 +82,17 @@ class Tree:
         above = sum([sum(page.sizes[:child]) for page, child in path])
         return above + elements_bytes(last.keys[:index], last.values[:index])
 
+    def leaf_bytes(self, keys: list[bytes], page: Page | None = None) -> int:
+        """Return the size of the leaves in which these sorted keys belong, without reading a leaf."""
+        page = page or self.root
+        if not page.height:
+            return page.size_bytes
+        bounds = pairwise([0, *(bisect_left(keys, key) for key in page.keys[1:]), len(keys)])
+        parts = {index: keys[start:stop] for index, (start, stop) in enumerate(bounds) if start < stop}
+        if page.height == 1:
+            return sum(page.sizes[index] for index in parts)
+        return sum(map(self.leaf_bytes, parts.values(), self._load([page.values[index] for index in parts])))
+
     def prefetched(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Yield the keys, after asking the source for their pages in batches. That saves a round trip for each key."""
         return self._prefetched(keys) if len(keys) > 1 else keys
@@ -151,12 +162,12 @@ class Tree:
             self._splice(path, page, index, index + 1)
         return old
 
-    def extend(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Add elements after the last one. In a sorted tree, the keys must be in order and exceed all others."""
-        for start in range(0, len(keys), _BATCH_ELEMENTS):
+    def extend(self, items: Iterable[tuple[bytes, bytes]]) -> None:
+        """Add keys and values to a sorted tree. The keys must be in order, and exceed all others."""
+        rest = iter(items)
+        while batch := list(islice(rest, _BATCH_ELEMENTS)):
             path, page, index = self._find_rank(self.root.count)
-            stop = start + _BATCH_ELEMENTS
-            self._splice(path, page, index, index, keys[start:stop], values[start:stop])
+            self._splice(path, page, index, index, *zip(*batch, strict=True))
             self.source.checkpoint()
 
     def insert(self, rank: int, values: Sequence[bytes]) -> None:

@@ -19,7 +19,8 @@ _TYPES = {
     "pattern": "pattern",
     "unix-time": "unix-time-seconds unix-time-milliseconds",
     "integer": "seconds milliseconds start end offset increment decrement cursor count destination-db numkeys index"
-    " protover numreplicas timeout revision sequence lowest minimum maximum",
+    " protover numreplicas timeout revision sequence lowest minimum maximum stop rank len limit min-idle-time",
+    "double": "score weight",
 }
 _TYPE_OF = {name: kind for kind, names in _TYPES.items() for name in names.split()}
 
@@ -85,12 +86,14 @@ def key_positions(arguments: list[ArgumentSpec]) -> tuple[int, int, int]:
     """
     first = last = 0
     for position, argument in enumerate(arguments, 1):
+        if argument[b"name"] == b"numkeys" or argument.get(b"token") == b"STREAMS":
+            break  # the positions of the remaining keys depend on the request
         is_block = argument[b"type"] == b"block"
         parts = argument[b"arguments"] if is_block else [argument]
         if parts[0][b"type"] != b"key" or _has_flag(argument, "optional"):
             continue
         if _has_flag(argument, "multiple"):
-            return position, -1, len(parts)
+            return first or position, -1 - sum(map(_min_words, arguments[position:])), len(parts)
         first, last = first or position, position
     return first, last, int(first > 0)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from vaultdb.api.resp.arguments import shown
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.commands import (
     clients,
@@ -10,10 +11,19 @@ from vaultdb.api.resp.commands import (
     hashes,
     keys,
     keyspace,
+    lists,
     pubsub,
     scripting,
     sentinel,
     server,
+    sets,
+    sorted_set_algebra,
+    sorted_set_ranges,
+    sorted_sets,
+    stream_groups,
+    stream_pending,
+    stream_reads,
+    streams,
     strings,
     transactions,
 )
@@ -24,7 +34,8 @@ from vaultdb.api.resp.replies import CommandError, wrong_arity
 
 _FAMILIES = (
     strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, sentinel,
-    clients, reads, writes, watches,
+    clients, reads, writes, watches, lists, sets, sorted_sets, sorted_set_ranges, sorted_set_algebra, streams,
+    stream_reads, stream_groups, stream_pending,
 )  # fmt: skip
 COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS
@@ -49,13 +60,13 @@ def lookup_command(request: list[bytes]) -> RedisCommand:
     if command is None:
         if request[0].upper() in _HTTP_WORDS or _is_http(request):
             raise HttpOnRedisPort
-        shown = ""
+        quoted = ""
         for argument in request[1:]:
-            if len(shown) >= _SHOWN_BYTES:
+            if len(quoted) >= _SHOWN_BYTES:
                 break
-            shown += f"'{_text(argument[: _SHOWN_BYTES - len(shown)])}' "
-        name = _text(request[0][:_SHOWN_BYTES])
-        raise CommandError(f"ERR unknown command '{name}', with args beginning with: {shown}")
+            quoted += f"'{shown(argument[: _SHOWN_BYTES - len(quoted)])}' "
+        name = shown(request[0][:_SHOWN_BYTES])
+        raise CommandError(f"ERR unknown command '{name}', with args beginning with: {quoted}")
     if not command.accepts(len(request)):
         if _is_http(request):
             raise HttpOnRedisPort
@@ -66,11 +77,6 @@ def lookup_command(request: list[bytes]) -> RedisCommand:
 def _is_http(request: list[bytes]) -> bool:
     """Return whether the words are an HTTP request line, such as `GET /key/price HTTP/1.1`."""
     return len(request) == 3 and request[2].startswith(b"HTTP/1.")
-
-
-def _text(name: bytes) -> str:
-    """Decode a word for an error message. Like Redis, cut it off at the first NUL."""
-    return name.partition(b"\0")[0].decode(errors="replace")
 
 
 COMMANDS |= {command.name.upper().encode(): command for command in exactly_once_commands(lookup_command)}

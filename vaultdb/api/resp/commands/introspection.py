@@ -30,7 +30,7 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
             raise CommandError("ERR Invalid command specified")
         if not command.accepts(len(arguments)):
             raise CommandError("ERR Invalid number of arguments specified for command")
-        if not command.key_positions[0]:
+        if not command.key_positions[0] and command.find_keys is None:
             raise CommandError("ERR The command has no key arguments")
         return command.keys_of(arguments[1:])
 
@@ -53,9 +53,11 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
 
 
 def _info_entry(command: RedisCommand) -> Reply:
-    uses_data = command.key_positions[0] or isinstance(command, NodeCommand)
+    uses_data = command.key_positions[0] or command.find_keys or isinstance(command, NodeCommand)
     flags = [simple_string("write" if command.writes else "readonly")] if uses_data else []
-    categories = [simple_string(f"@{command.group}")]
+    flags += [simple_string("blocking")] if command.blocks else []
+    flags += [simple_string("movablekeys")] if command.find_keys else []
+    categories = [simple_string(f"@{command.group.replace('-', '')}")]
     return [command.name.encode(), command.arity, flags, *command.key_positions, categories, [], [], []]
 
 
