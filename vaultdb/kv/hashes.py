@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import OrderedDict
 from collections.abc import Callable
 
 from vaultdb import limits
@@ -21,34 +22,74 @@ _quoted: Callable[[str], str] = json.encoder.encode_basestring
 _FLAT_OBJECT = re.compile(rb'\{(?:[^"\[{]++|"(?:[^"\\]++|\\.)*+")*+')
 """Matches a JSON object that contains no array or object. Decoding those can take fifty times their size in memory."""
 _UNCHECKED_BRACKETS_MAX = 1_000
+_DECODED_HASH_BYTES, _DECODED_FIELD_BYTES = 500, 120
+"""Estimates of the memory that Python objects add to a cached hash, and to each of its fields."""
 
 
 class RedisHash:
     """A decoded hash that can be changed in time proportional to the change."""
 
     def __init__(self, fields: Fields, size_bytes: int = 1) -> None:
-        """`size_bytes` is the size of the stored value from which `fields` were decoded."""
-        self.fields = fields
+        """`size_bytes` is the size of the stored value from which `fields` were decoded. The dict is copied before the
+        first change.
+        """
+        self.fields = self._original = fields
         self._size_bytes = size_bytes
         """The size of the encoded value, or more if the stored one had needless spaces or escapes."""
 
-    def update(self, changes: Fields) -> bool:
-        """Set fields. Returns False, and changes nothing, if the hash would become too large for a value."""
+    def update(self, changes: Fields, bytes_max: int) -> bool:
+        """Set fields. Returns False, and changes nothing, if the hash would become larger than `bytes_max`."""
         replaced = {name: self.fields[name] for name in changes if name in self.fields}
         size_bytes = self._size_bytes + _members_bytes(changes) - _members_bytes(replaced)
-        if size_bytes > limits.VALUE_BYTES_MAX:
+        if size_bytes > bytes_max:
             size_bytes = len(encode_hash(self.fields | changes))
-        if size_bytes > limits.VALUE_BYTES_MAX:
+        if size_bytes > bytes_max:
             return False
-        self.fields.update(changes)
+        self._own_fields().update(changes)
         self._size_bytes = size_bytes
         return True
 
     def remove(self, names: list[bytes]) -> int:
         """Delete fields, and return how many of them existed."""
-        removed = {name: self.fields.pop(name) for name in names if name in self.fields}
+        removed = {name: self._own_fields().pop(name) for name in names if name in self.fields}
         self._size_bytes -= _members_bytes(removed)
         return len(removed)
+
+    def _own_fields(self) -> Fields:
+        if self.fields is self._original:
+            self.fields = dict(self.fields)
+        return self.fields
+
+
+class HashCache:
+    """Remembers the fields of recently used hashes, because comparing a value is far cheaper than decoding it."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[bytes, tuple[bytes, Fields, int]] = OrderedDict()
+        self.size_bytes = 0
+
+    def decode(self, key: bytes, value: bytes) -> Fields | None:
+        """Like `decode_hash`, but the result is shared and must not be changed."""
+        if (entry := self._entries.get(key)) is not None and entry[0] == value:
+            self._entries.move_to_end(key)
+            return entry[1]
+        if (fields := decode_hash(value)) is not None:
+            self._add(key, value, fields)
+        return fields
+
+    def encode(self, key: bytes, fields: Fields) -> bytes:
+        value = encode_hash(fields)
+        self._add(key, value, dict(fields))
+        return value
+
+    def _add(self, key: bytes, value: bytes, fields: Fields) -> None:
+        if key in self._entries:
+            self.size_bytes -= self._entries.pop(key)[2]
+        size_bytes = len(key) + 2 * len(value) + _DECODED_HASH_BYTES + _DECODED_FIELD_BYTES * len(fields)
+        self._entries[key] = value, fields, size_bytes
+        self.size_bytes += size_bytes
+        while self.size_bytes > limits.HASH_CACHE_BYTES_MAX:
+            self.size_bytes -= self._entries.popitem(last=False)[1][2]
 
 
 def _members_bytes(fields: Fields) -> int:

@@ -1,9 +1,11 @@
-"""Commands for hashes, which are named fields under one key. kv/hashes.py defines how they are stored."""
+"""Commands for hashes. A hash is a JSON value (kv/hashes.py) until it outgrows a threshold, and a tree from then on."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import chain
+from vaultdb.btree.pages import leaf
 
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
@@ -15,49 +17,59 @@ from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
 from vaultdb.kv.hashes import Fields, RedisHash, decode_hash
 
-_COUNT_DEFAULT = 10
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
 
 
 def type_of(value: bytes | None) -> bytes:
-    """Return the type of a value as TYPE names it."""
+    """Return the type of a value that is not a collection, as TYPE names it."""
     if value is None:
         return b"none"
     return b"string" if decode_hash(value) is None else b"hash"
 
 
-def _hash(buffer: TxnBuffer, key: bytes) -> RedisHash:
+def _open(buffer: TxnBuffer, key: bytes) -> RedisHash | Collection:
     """Return the key's hash, which is empty if the key is missing. Raises CommandError if the value is not a hash."""
-    found = buffer.hash(key)
-    if found is None:
-        raise CommandError(WRONG_TYPE)
-    return found
+    return buffer.hash(key) or open_collection(buffer, key, "hash")
 
 
-def _fields(buffer: TxnBuffer, key: bytes) -> Fields:
-    """Return the fields of the hash at `key`. The dict is not a copy, so later commands of the same transaction change
-    it. Raises CommandError if the value is not a hash.
-    """
-    return _hash(buffer, key).fields
+def _fields(buffer: TxnBuffer, key: bytes) -> Fields | Tree:
+    """Return the fields of a hash, which the caller must not change or keep."""
+    found = _open(buffer, key)
+    return found.fields if isinstance(found, RedisHash) else found.trees[0]
 
 
-def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> None:
-    """Set fields of the key's hash. Raises CommandError if the value is not a hash or would become too large."""
-    found = _hash(buffer, key)
-    if not found.update(changes):
-        raise CommandError(f"ERR the hash would exceed the size limit of {limits.VALUE_BYTES_MAX} bytes")
-    buffer.put_hash(key, found)
+def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> int:
+    """Set fields, and return how many of them are new."""
+    found = _open(buffer, key)
+    if isinstance(found, RedisHash):
+        count = len(found.fields)
+        if found.update(changes, buffer.hash_bytes_max if buffer.has_collections else limits.VALUE_BYTES_MAX):
+            buffer.put_hash(key, found)
+            return len(found.fields) - count
+        found = _as_tree(buffer, found.fields)
+    check_elements([*changes, *changes.values()])
+    (tree,) = found.trees
+    count = sum([tree.put(name, changes[name]) is None for name in keys_to_change(tree, list(changes))])
+    buffer.put_collection(key, found)
+    return count
+
+
+def _as_tree(buffer: TxnBuffer, fields: Fields) -> Collection:
+    if not buffer.has_collections:
+        raise CommandError(
+            f"ERR the hash would exceed the size limit of {limits.VALUE_BYTES_MAX} bytes; run `vaultdb cluster upgrade`"
+            " to allow larger hashes"
+        )
+    converted = buffer.new_collection("hash")
+    converted.trees[0].extend(in_order(converted.source, fields.items()))
+    return converted
 
 
 def _hset(buffer: TxnBuffer, arguments: Arguments, name: str = "hset") -> int:
-    """Set fields, and return how many of them are new."""
     key, *pairs = arguments
     if len(pairs) % 2:
         raise wrong_arity(name)
-    fields = _fields(buffer, key)
-    count = len(fields)
-    _store_fields(buffer, key, dict(zip(pairs[::2], pairs[1::2], strict=True)))
-    return len(fields) - count
+    return _store_fields(buffer, key, dict(zip(pairs[::2], pairs[1::2], strict=True)))
 
 
 def _hmset(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -66,68 +78,82 @@ def _hmset(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _hsetnx(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    return 0 if arguments[1] in _fields(buffer, arguments[0]) else _hset(buffer, arguments)
+    return _hset(buffer, arguments) if _hget(buffer, arguments) is None else 0
 
 
 def _hdel(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    found = _hash(buffer, arguments[0])
-    count = found.remove(arguments[1:])
-    if count:
-        buffer.put_hash(arguments[0], found)
+    key, *names = arguments
+    found = _open(buffer, key)
+    if isinstance(found, RedisHash):
+        if count := found.remove(names):
+            buffer.put_hash(key, found)
+    elif count := delete_keys(found.trees[0], names):
+        buffer.put_collection(key, found)
     return count
 
 
-def _reader(make_reply: Callable[[Fields, Arguments], Reply]) -> KeyHandler:
-    """Return the handler of a read-only command that computes its reply from the fields and the arguments after the
-    key.
-    """
-    return lambda buffer, arguments: make_reply(_fields(buffer, arguments[0]), arguments[1:])
+def _hget(buffer: TxnBuffer, arguments: Arguments) -> bytes | None:
+    return _fields(buffer, arguments[0]).get(arguments[1])
+
+
+def _hmget(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    fields, names = _fields(buffer, arguments[0]), arguments[1:]
+    if isinstance(fields, dict):
+        return list(map(fields.get, names))
+    return list(map(ReplyLimit().check, map(fields.get, fields.prefetched(names))))
+
+
+def _hgetall(buffer: TxnBuffer, arguments: Arguments) -> Fields:
+    fields = _fields(buffer, arguments[0])
+    return dict(fields if isinstance(fields, dict) else read_items(fields, 0, len(fields)))
+
+
+def _hkeys(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    fields, limit = _fields(buffer, arguments[0]), ReplyLimit()
+    return list(fields) if isinstance(fields, dict) else [limit.check(name) for name, _ in fields.items()]
+
+
+def _hvals(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    fields = _fields(buffer, arguments[0])
+    return list(fields.values()) if isinstance(fields, dict) else read_values(fields, 0, len(fields))
 
 
 def _hincrby(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    key, name, delta = arguments[0], arguments[1], parse_integer(arguments[2])
-    fields = _fields(buffer, key)
-    total = parse_integer(fields.get(name, b"0"), _NOT_AN_INTEGER) + delta
+    delta, old = parse_integer(arguments[2]), _hget(buffer, arguments)
+    total = parse_integer(b"0" if old is None else old, _NOT_AN_INTEGER) + delta
     if not commands.INTEGER_MIN <= total <= commands.INTEGER_MAX:
         raise CommandError(OVERFLOW)
-    _store_fields(buffer, key, {name: b"%d" % total})
+    _store_fields(buffer, arguments[0], {arguments[1]: b"%d" % total})
     return total
 
 
 def _hincrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    key, name, delta = arguments[0], arguments[1], parse_float(arguments[2])
-    fields = _fields(buffer, key)
-    total = add_floats(parse_float(fields.get(name, b"0"), "ERR hash value is not a float"), delta)
-    _store_fields(buffer, key, {name: total})
+    delta, old = parse_float(arguments[2]), _hget(buffer, arguments)
+    total = add_floats(parse_float(b"0" if old is None else old, "ERR hash value is not a float"), delta)
+    _store_fields(buffer, arguments[0], {arguments[1]: total})
     return total
 
 
-def scan_options(words: Arguments) -> tuple[GlobPattern, int, bytes]:
-    """Parse the options MATCH, COUNT and TYPE of SCAN and HSCAN. Raises CommandError."""
-    pattern, count, kind = GlobPattern(b"*"), _COUNT_DEFAULT, b""
-    if len(words) % 2:
-        raise CommandError(SYNTAX)
-    for name, value in zip(words[::2], words[1::2], strict=True):
-        match name.upper():
-            case b"MATCH":
-                pattern = GlobPattern(value)
-            case b"COUNT" if (count := parse_integer(value)) > 0:
-                pass
-            case b"TYPE":
-                kind = value.lower()
-            case _:
-                raise CommandError(SYNTAX)
-    return pattern, count, kind
+def _hrandfield(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    count, with_values = parse_sample(arguments[1:], b"WITHVALUES")
+    fields = _fields(buffer, arguments[0])
+    if isinstance(fields, dict):
+        fields = Tree(leaf(b"", list(fields), list(fields.values())), buffer.new_collection("hash").source)
+    items = random_items(buffer, fields, count)
+    reply = PairsReply(chain.from_iterable(items)) if with_values else [name for name, _ in items]
+    return reply if len(arguments) > 1 else next(iter(reply), None)
 
 
 def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """HSCAN. It returns all matching fields in one reply, because a hash is never larger than one value."""
-    parse_integer(arguments[1], "ERR invalid cursor")
-    pattern, _, kind = scan_options(arguments[2:])
-    if kind:
-        raise CommandError(SYNTAX)
-    found = _fields(buffer, arguments[0]).items()
-    return [b"0", [part for pair in found if pattern.matches(pair[0]) for part in pair]]
+    """HSCAN. It returns all matching fields of a JSON hash in one reply."""
+    key, cursor, *options = arguments
+    number, fields = parse_cursor(cursor), _fields(buffer, key)
+    if isinstance(fields, dict):
+        pattern, _, _ = scan_options(options if fields else [])
+        cursor, items = b"0", [item for item in fields.items() if pattern.matches(item[0])]
+    else:
+        cursor, items = scan_tree(key, number, fields, options)
+    return [cursor, list(chain.from_iterable(items))]
 
 
 _command = partial(KeyCommand, group="hash")
@@ -137,18 +163,18 @@ COMMANDS = (
     _command("hset key (field value)+", "Set fields", _hset, writes=True),
     _command("hmset key (field value)+", "Set fields", _hmset, writes=True),
     _command("hsetnx key field value", "Set a field if it does not exist", _hsetnx, writes=True),
-    _command("hget key field", "Get the value of a field", _reader(lambda fields, names: fields.get(names[0]))),
-    _command("hmget key field+", "Get the values of several fields",
-        _reader(lambda fields, names: [fields.get(name) for name in names])),
-    _command("hgetall key", "Get all fields and their values", _reader(lambda fields, _: dict(fields))),
+    _command("hget key field", "Get the value of a field", _hget),
+    _command("hmget key field+", "Get the values of several fields", _hmget),
+    _command("hgetall key", "Get all fields and their values", _hgetall),
     _command("hdel key field+", "Delete fields", _hdel, writes=True),
-    _command("hlen key", "Count the fields", _reader(lambda fields, _: len(fields))),
+    _command("hlen key", "Count the fields", lambda buffer, arguments: len(_fields(buffer, arguments[0]))),
     _command("hstrlen key field", "Get the length of a field's value",
-        _reader(lambda fields, names: len(fields.get(names[0], b"")))),
+        lambda buffer, arguments: len(_hget(buffer, arguments) or b"")),
     _command("hexists key field", "Check whether a field exists",
-        _reader(lambda fields, names: int(names[0] in fields))),
-    _command("hkeys key", "Get the names of all fields", _reader(lambda fields, _: list(fields))),
-    _command("hvals key", "Get the values of all fields", _reader(lambda fields, _: list(fields.values()))),
+        lambda buffer, arguments: int(_hget(buffer, arguments) is not None)),
+    _command("hkeys key", "Get the names of all fields", _hkeys),
+    _command("hvals key", "Get the values of all fields", _hvals),
+    _command("hrandfield key [count [WITHVALUES]]", "Get random fields", _hrandfield),
     _command("hincrby key field increment", "Add an integer to a field", _hincrby, writes=True),
     _command("hincrbyfloat key field increment", "Add a decimal number to a field",
         _hincrbyfloat, writes=True),

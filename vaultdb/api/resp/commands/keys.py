@@ -29,31 +29,31 @@ def _exists(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _type(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    if collection := buffer.collection(arguments[0]):
+        return simple_string(collection.kind)
     found = buffer.hash(arguments[0])
     return simple_string("string" if found is None else "hash" if found.fields else "none")
 
 
-def _move(buffer: TxnBuffer, source: bytes, target: bytes, *, replaces: bool, keeps_source: bool) -> bool:
-    item = buffer.get(source)
-    if item is None:
-        raise CommandError("ERR no such key")
-    if source == target:
-        return replaces
-    if not replaces and buffer.get(target) is not None:
+def _move(buffer: TxnBuffer, source: bytes, target: bytes, *, replaces: bool) -> bool:
+    if (item := buffer.peek(source)) is None:
+        raise CommandError(NO_SUCH_KEY)
+    if source == target or (not replaces and buffer.peek(target) is not None):
         return False
-    buffer.put(target, item)
-    if not keeps_source:
-        buffer.delete(source)
-    return True
+    if collection := buffer.collection(source):
+        buffer.put_collection(target, collection, item)
+    else:
+        buffer.copy(source, target)
+    return buffer.delete(source)
 
 
 def _rename(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    _move(buffer, *arguments, replaces=True, keeps_source=False)
+    _move(buffer, *arguments, replaces=True)
     return OK
 
 
 def _renamenx(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    return int(_move(buffer, *arguments, replaces=False, keeps_source=False))
+    return int(_move(buffer, *arguments, replaces=False))
 
 
 def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -68,13 +68,16 @@ def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
             raise CommandError(SYNTAX)
     if source == target:
         raise CommandError("ERR source and destination objects are the same")
-    if buffer.get(source) is None:
+    if buffer.peek(source) is None or (not is_replacing and buffer.peek(target) is not None):
         return 0
-    return int(_move(buffer, source, target, replaces=is_replacing, keeps_source=True))
+    buffer.copy(source, target)
+    return 1
 
 
 def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """Return the name of the encoding that Redis would use for the value."""
+    """Return the name of the encoding that Redis would use for the value, or for a large collection of its type."""
+    if collection := buffer.collection(arguments[0]):
+        return _ENCODINGS[collection.kind]
     value = buffer.value(arguments[0])
     if value is None:
         return None
@@ -93,16 +96,19 @@ def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """Return the size of the key and its value in bytes. SAMPLES is ignored."""
+    if collection := buffer.collection(arguments[0]):
+        return len(arguments[0]) + collection.size_bytes
     value = buffer.value(arguments[0])
     return None if value is None else len(arguments[0]) + len(value)
 
 
 _EMBEDDED_BYTES_MAX = 44
+_ENCODINGS = {"list": b"quicklist", "set": b"hashtable", "hash": b"hashtable", "zset": b"skiplist", "stream": b"stream"}
 _OBJECT = Subcommands(
     "object",
     {
         "ENCODING key": _object_encoding,
-        "REFCOUNT key": lambda buffer, arguments: None if buffer.value(arguments[0]) is None else 1,
+        "REFCOUNT key": lambda buffer, arguments: None if buffer.peek(arguments[0]) is None else 1,
         "IDLETIME key": _object_access_statistics,
         "FREQ key": _object_access_statistics,
     },

@@ -12,7 +12,7 @@ from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import PAGE_KEYS_MAX, ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import NodeCommand
-from vaultdb.api.resp.commands.hashes import scan_options, type_of
+from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
 from vaultdb.api.resp.session import RedisSession
@@ -23,7 +23,6 @@ from vaultdb.kv.store import VALUE_FIELD
 
 _TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
 """The maximum number of keys in one page of SCAN with TYPE, which has to read their values."""
-_CURSORS_MAX = 4_096
 _RANDOM_CANDIDATES_MAX = 100
 _BRANCHES_MAX = 16
 
@@ -40,11 +39,11 @@ class ScanCursors:
         self._next_keys: OrderedDict[int, bytes] = OrderedDict()
 
     def add(self, key: bytes) -> int:
-        """Return a new cursor that continues at `key`. Beyond _CURSORS_MAX cursors, the oldest one is dropped."""
+        """Return a new cursor that continues at `key`. Beyond CURSORS_MAX cursors, the oldest one is dropped."""
         number = self._next
         self._next = number % (2**53 - 1) + 1
         self._next_keys[number] = key
-        if len(self._next_keys) > _CURSORS_MAX:
+        if len(self._next_keys) > CURSORS_MAX:
             self._next_keys.popitem(last=False)
         return number
 
@@ -59,8 +58,8 @@ _cursors = ScanCursors()
 
 
 async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    number = parse_integer(arguments[0], "ERR invalid cursor")
-    pattern, count, kind = scan_options(arguments[1:])
+    number = parse_cursor(arguments[0])
+    pattern, count, kind = scan_options(arguments[1:], has_type=True)
     range_ = Range.of_prefix(pattern.prefix)
     if number:
         range_ = range_._replace(start=max(range_.start, _cursors.find(number)))
@@ -74,7 +73,7 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
         keys = [
             key
             for key, one in zip(keys, found, strict=True)
-            if type_of(None if one is None else one[VALUE_FIELD]) == kind
+            if one is not None and ((kind_of(one) or "").encode() or type_of(one[VALUE_FIELD])) == kind
         ]
     cursor = _cursors.add(page.next) if page.more else 0
     return [b"%d" % cursor, keys]

@@ -120,7 +120,7 @@ def _deliver_again(group: Group, request: _Request, now_ms: int, after: int) -> 
 _command = partial(KeyCommand, group="stream", blocks=True, find_keys=_find_keys)
 
 COMMANDS = (
-    _command("xread [COUNT count] [BLOCK milliseconds] STREAMS key+ id+", "Get the entries after an id, or wait for them",
+    _command("xread [COUNT count] [BLOCK milliseconds] STREAMS key+ id+", "Get new entries, or wait for them",
         _xread),
     _command("xreadgroup GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key+ id+",
         "Deliver entries to a consumer of a group, or wait for them", _xreadgroup, writes=True),

@@ -14,7 +14,7 @@ from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
 
 _BLOCK_ENTRIES_MAX, _BLOCK_BYTES_MAX = 100, 4_096
-"""With `~`, entries are removed in blocks of this size, as in Redis. Most XADDs then change only one end of the tree."""
+"""With `~`, entries are removed in blocks of this size, as in Redis. Most XADDs then change only one leaf."""
 _TRIM_LIMIT_DEFAULT = 100 * _BLOCK_ENTRIES_MAX
 
 

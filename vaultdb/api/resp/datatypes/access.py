@@ -22,8 +22,8 @@ _T = TypeVar("_T")
 _BATCH_ELEMENTS = 256
 _SORT_RUN_ELEMENTS = 4_096
 _TOO_MUCH_WORK = (
-    f"ERR the command would process more than {limits.REDIS_WORK_ELEMENTS_MAX} elements or"
-    f" {limits.REDIS_WORK_BYTES_MAX} bytes at once; split it into smaller commands"
+    f"ERR the command would process more than {limits.COLLECTION_WORK_ELEMENTS_MAX} elements or"
+    f" {limits.COLLECTION_CHANGE_BYTES_MAX} bytes at once; split it into smaller commands"
 )
 
 
@@ -53,13 +53,13 @@ def check_elements(elements: Iterable[bytes]) -> None:
 
 def check_work(count: int, size_bytes: int = 0) -> None:
     """Refuse a command that would hold too many elements in memory."""
-    if count > limits.REDIS_WORK_ELEMENTS_MAX or size_bytes > limits.REDIS_WORK_BYTES_MAX:
+    if count > limits.COLLECTION_WORK_ELEMENTS_MAX or size_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
         raise CommandError(_TOO_MUCH_WORK)
 
 
 def keys_to_change(tree: Tree, keys: Sequence[bytes]) -> Iterable[bytes]:
     """Yield keys that the caller puts or deletes, unless they are scattered over too many pages."""
-    if len(keys) * LEAF_BYTES_MAX > limits.REDIS_WORK_BYTES_MAX < tree.root.size_bytes:
+    if len(keys) * LEAF_BYTES_MAX > limits.COLLECTION_CHANGE_BYTES_MAX < tree.root.size_bytes:
         check_work(len(keys), tree.leaf_bytes(list(in_order(tree.source, keys))))
     return tree.prefetched(keys)
 
