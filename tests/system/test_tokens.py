@@ -115,6 +115,28 @@ ROUTES = {
 
 _SCRIPT = "return(redis.call('get',KEYS[1]))"
 _SCRIPT_SHA1 = hashlib.sha1(_SCRIPT.encode()).hexdigest()
+_COLLECTION_COMMANDS = [
+    f"{name} {arguments}"
+    for names, arguments in {
+        "LPOP RPOP LLEN": "own/l", "LPUSH RPUSH LPUSHX RPUSHX LINDEX LPOS": "own/l 0", "BLPOP BRPOP": "own/l 0.01",
+        "LRANGE LSET LREM LTRIM": "own/l 0 1", "LINSERT": "own/l AFTER 0 1", "LMPOP": "1 own/l LEFT",
+        "BLMPOP": "0.01 1 own/l LEFT", "LMOVE": "own/l own/k LEFT LEFT", "BLMOVE": "own/l own/k LEFT LEFT 0.01",
+        "RPOPLPUSH": "own/l own/k", "BRPOPLPUSH": "own/l own/k 0.01",
+        "SPOP SRANDMEMBER SCARD SMEMBERS SUNION SINTER SDIFF": "own/s", "SMOVE": "own/s own/r 0",
+        "SADD SREM SISMEMBER SMISMEMBER SSCAN": "own/s 0", "SUNIONSTORE SINTERSTORE SDIFFSTORE": "own/r own/s",
+        "SINTERCARD ZINTERCARD ZUNION ZINTER ZDIFF": "1 own/s", "ZUNIONSTORE ZINTERSTORE ZDIFFSTORE": "own/z 1 own/s",
+        "ZCARD ZPOPMIN ZPOPMAX ZRANDMEMBER": "own/z", "ZREM ZSCORE ZMSCORE ZRANK ZREVRANK ZSCAN": "own/z 0",
+        "ZADD ZINCRBY ZRANGE ZREVRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZCOUNT": "own/z 0 1",
+        "ZREMRANGEBYRANK ZREMRANGEBYSCORE": "own/z 0 1", "ZRANGESTORE": "own/y own/z 0 1",
+        "ZRANGEBYLEX ZREVRANGEBYLEX ZLEXCOUNT ZREMRANGEBYLEX": "own/z - +", "BZPOPMIN BZPOPMAX": "own/z 0.01",
+        "ZMPOP": "1 own/z MIN", "BZMPOP": "0.01 1 own/z MIN",
+        "XADD": "own/x * a 1", "XTRIM": "own/x MAXLEN 1", "XDEL XSETID": "own/x 1", "XLEN": "own/x",
+        "XRANGE XREVRANGE": "own/x - +", "XREAD": "STREAMS own/x 0", "XGROUP": "CREATE own/x g 0",
+        "XREADGROUP": "GROUP g c STREAMS own/x >", "XINFO": "STREAM own/x", "XACK": "own/x g 1",
+        "XPENDING": "own/x g", "XCLAIM XAUTOCLAIM": "own/x g c 0 0",
+    }.items()
+    for name in names.split()
+]  # fmt: skip
 FAST: dict[str, str] = {
     **dict.fromkeys(("HELLO 3 AUTH default wrong", "AUTH wrong", "RESET", "QUIT"), PUBLIC),
     **dict.fromkeys(
@@ -134,7 +156,8 @@ FAST: dict[str, str] = {
             "INCR own/n", "DECR own/n", "INCRBY own/n 1", "DECRBY own/n 1", "INCRBYFLOAT own/n 1",
             "HSET own/h a 1", "HMSET own/h a 1", "HSETNX own/h b 1", "HGET own/h a", "HMGET own/h a", "HGETALL own/h",
             "HDEL own/h b", "HLEN own/h", "HSTRLEN own/h a", "HEXISTS own/h a", "HKEYS own/h", "HVALS own/h",
-            "HINCRBY own/h n 1", "HINCRBYFLOAT own/h n 1", "HSCAN own/h 0",
+            "HINCRBY own/h n 1", "HINCRBYFLOAT own/h n 1", "HSCAN own/h 0", "HRANDFIELD own/h",
+            *_COLLECTION_COMMANDS,
             "DEL own/a", "UNLINK own/a", "EXISTS own/a", "TOUCH own/a", "TYPE own/a", "RENAME own/n own/m",
             "RENAMENX own/m own/n", "COPY own/n own/m",
             "EXPIRE own/n 99", "PEXPIRE own/n 99999", "EXPIREAT own/n 9999999999", "PEXPIREAT own/n 9999999999999",
@@ -286,7 +309,7 @@ def test_each_command_requires_its_right(node: TokenNode, typed: str) -> None:
     with node.fast(having) as client:
         client.execute("HELLO", 3)
         answer = client.pipeline([words])[0]
-        assert not is_refused(answer, "NO"), answer
+        assert is_refused(answer, "NOGROUP") or not is_refused(answer, "NO"), answer
 
 
 def is_refused(answer: object, word: str) -> bool:

@@ -110,11 +110,13 @@ class Generator:
 
 
 def read_reply(stream):
-    """Parse a reply without losing its RESP types. An aggregate is a list that begins with its mark."""
+    """Parse a reply without losing its RESP types. An aggregate is a list that begins with its mark, and a bulk
+    string begins with a quote.
+    """
     line = stream.readline()[:-2]
     mark, rest = line[:1], line[1:]
     if mark == b"$" and rest != b"-1":
-        return mark + stream.read(int(rest) + 2)[:-2]
+        return b'"' + stream.read(int(rest) + 2)[:-2]
     if mark in (b"*", b"~", b"%") and rest != b"-1":
         return [mark, *(read_reply(stream) for _ in range(int(rest) * (2 if mark == b"%" else 1)))]
     return line
@@ -124,7 +126,7 @@ def specified(request, reply):
     """Return a reply without the parts that depend on the encoding, the clock or chance."""
     name = request[0].decode()
     if name in ("SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"):
-        return _map_scalars(reply, lambda one: one if one.startswith((b"-", b"$-1")) and one is reply else one[:1])
+        return _map_scalars(reply, lambda one: one[:1] if one[:1] in b'",' else one)
     if name.startswith(("Z", "BZ")):  # whether Redis keeps the sign of 0 depends on the encoding
         reply = _map_scalars(reply, lambda one: one[:1] + b"0" if one[1:] == b"-0" else one)
     if not isinstance(reply, list):
@@ -149,5 +151,5 @@ def _unordered(reply, width):
 def _without_times(reply):
     if not isinstance(reply, list):
         return re.sub(rb"^:\d{13}$", b"time", reply)
-    ignored = (b"$idle", b"$radix-tree-keys", b"$radix-tree-nodes")
+    ignored = (b'"idle', b'"radix-tree-keys', b'"radix-tree-nodes')
     return [_without_times(part) for before, part in zip([None, *reply], reply, strict=False) if before not in ignored]
