@@ -1,0 +1,217 @@
+"""What the comparison with Redis cannot show about the commands for collections, and faults of other servers."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from tests.api.auth.test_access import AuthNode
+from tests.api.resp.lua import test_execution
+from tests.btree.store import use_tiny_pages
+from vaultdb import limits
+from vaultdb.api.resp.datatypes import scanning
+from vaultdb.kv import hashes
+
+run = test_execution.run
+MEMBERS = [b"%03d" % number for number in range(300)]
+FILL = {
+    "list": [("RPUSH", "k", *MEMBERS)],
+    "set": [("SADD", "k", *MEMBERS)],
+    "zset": [("ZADD", "k", *sorted(2 * MEMBERS))],
+    "hash": [("HSET", "k", *sorted(2 * MEMBERS))],
+    "stream": [("XADD", "k", b"%b-1" % member, "f", member) for member in MEMBERS],
+}
+READ = {"list": "LRANGE %s 0 -1", "set": "SMEMBERS %s", "zset": "ZRANGE %s 0 -1 WITHSCORES", "hash": "HGETALL %s",
+        "stream": "XINFO STREAM %s FULL COUNT 0"}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def tiny_pages(monkeypatch):
+    use_tiny_pages(monkeypatch)
+
+
+async def ask(client, lines):
+    return await client.ask_all([tuple(shlex.split(line)) for line in lines.split(";")])
+
+
+async def fill(client, kind):
+    client.node.hash_bytes_max = 100
+    await client.ask_all(FILL[kind])
+
+
+@pytest.mark.parametrize(
+    ("lines", "last_replies"),
+    [
+        ("ZADD k 1 a 2 a; ZRANGE k 0 -1 WITHSCORES", [1, [b"a", b"2"]]),
+        ("ZADD k 1 a 2 b 2 c 3 d; ZREVRANGEBYSCORE k 2 1", [[b"c", b"b", b"a"]]),
+        ("SADD k a; SPOP k 9223372036854775807; EXISTS k; PING", [[b"a"], 0, b"PONG"]),
+        ("RPUSH k a; EXPIRE k 99; RPOPLPUSH k k; TTL k", [b"a", 99]),
+        ("RPUSH k a; EXPIRE k 99; LPOP k; RPUSH k b; TTL k", [-1]),
+        ("SADD k a; EXPIRE k 99; SUNIONSTORE k k; TTL k", [1, -1]),
+        ("XADD k 9999999999999-5 f v; XTRIM k MAXLEN 0; TYPE k; XADD k * f v", [b"stream", b"9999999999999-6"]),
+        ("SADD k a; WATCH k; SADD k a; SREM k b; MULTI; SCARD k; EXEC", [[1]]),
+        ("SADD k a; WATCH k; SADD k b; MULTI; SCARD k; EXEC", [None]),
+        ("COMMAND GETKEYS XREADGROUP GROUP streams streams STREAMS a b 0 0", [[b"a", b"b"]]),
+    ],
+)
+def test_edge_cases(run, lines, last_replies):
+    async def scenario(client):
+        assert (await ask(client, lines))[-len(last_replies) :] == last_replies
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kind", FILL)
+def test_commands_for_keys(run, kind):
+    async def scenario(client):
+        await fill(client, kind)
+        contents, _, size_bytes = await ask(client, f"{READ[kind] % 'k'}; SET text x; MEMORY USAGE k")
+        assert 900 < size_bytes < 20_000
+        assert await ask(client, "EXPIRE k 99; COPY k copy; COPY k text; RENAME k moved") == [1, 1, 0, b"OK"]
+        assert await client.ask("SCAN", 0, "TYPE", kind) == [b"0", [b"copy", b"moved"]]
+        assert await client.ask("OBJECT", "ENCODING", "copy") in (b"quicklist", b"hashtable", b"skiplist", b"stream")
+        for key in ("moved", "copy"):
+            assert await client.multi(("SET", "text", "y"), ("TYPE", key)) == [b"OK", kind.encode()]
+            assert await ask(client, f"{READ[kind] % key}; TTL {key}; DEL {key}") == [contents, 99, 1]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "message"),
+    [
+        ("list", "LMOVE k text LEFT LEFT", "WRONGTYPE"),
+        ("list", "RPUSH k a HUGE", "size limit"),
+        ("set", "SMOVE k text 001", "WRONGTYPE"),
+        ("set", "SUNIONSTORE k k k", "split it"),
+        ("set", "SRANDMEMBER k -9223372036854775807", "split it"),
+        ("hash", "HSET k a 1 b HUGE", "size limit"),
+        ("zset", "ZADD k 1 a nan b", "not a valid float"),
+        ("zset", "ZREMRANGEBYRANK k 0 120", "split it"),
+        ("zset", "ZREMRANGEBYRANK k 0 170", "split it"),
+        ("stream", "XADD k MAXLEN 1 * f HUGE", "size limit"),
+        ("stream", "XACK k g 0-1 x", "Invalid stream ID"),
+        ("stream", "XREADGROUP GROUP g c STREAMS k none > >", "NOGROUP"),
+        ("stream", "XREADGROUP GROUP g HUGE STREAMS k >", "exceeds the limit"),
+    ],
+)
+def test_a_failed_command_changes_nothing_although_its_transaction_commits(run, monkeypatch, kind, line, message):
+    monkeypatch.setattr(limits, "COLLECTION_WORK_ELEMENTS_MAX", 100)
+    failing = [bytes(limits.VALUE_BYTES_MAX + 1) if word == "HUGE" else word for word in line.split()]
+
+    async def scenario(client):
+        await fill(client, kind)
+        await ask(client, "SET text x; XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 1 STREAMS k >")
+        before = await ask(client, READ[kind] % "k")
+        error, _ = await client.multi(tuple(failing), ("RENAME", "k", "moved"))
+        assert message in error
+        assert await ask(client, READ[kind] % "moved") == before
+
+    run(scenario)
+
+
+def test_only_scattered_changes_are_refused_and_most_of_a_sorted_set_can_be_trimmed(run, monkeypatch):
+    async def scenario(client):
+        await fill(client, "zset")
+        monkeypatch.setattr(limits, "COLLECTION_CHANGE_BYTES_MAX", 3_000)
+        assert "split it" in await client.ask("ZREM", "k", *MEMBERS[::2])
+        assert await client.ask("ZREM", "k", *MEMBERS[:150]) == 150
+        monkeypatch.setattr(limits, "COLLECTION_WORK_ELEMENTS_MAX", 10)
+        assert await ask(client, "ZREMRANGEBYRANK k 1 -2; ZMSCORE k 150 151 299") == [148, [b"150", None, b"299"]]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("forgets", [False, True], ids=["one process", "changing processes"])
+@pytest.mark.parametrize(("kind", "remove"), [("set", "SREM"), ("hash", "HDEL"), ("zset", "ZREM")])
+def test_a_scan_misses_nothing_while_ranks_shift(run, kind, remove, forgets):
+    async def scenario(client):
+        await fill(client, kind)
+        cursor, seen = b"0", []
+        for step in range(60):
+            cursor, found = await client.ask(f"{kind[0]}SCAN", "k", cursor)
+            seen += found if kind == "set" else found[::2]
+            if step < 5:
+                await client.ask(remove, "k", found[0])
+            if forgets:
+                scanning._next_members.clear()
+            if cursor == b"0":
+                break
+            assert int(cursor) < 2**53
+        assert step > 20
+        assert sorted(set(seen) if forgets else seen) == MEMBERS
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("kind", "name"), [("set", "SRANDMEMBER"), ("hash", "HRANDFIELD"), ("zset", "ZRANDMEMBER")])
+def test_random_members_cover_the_collection(run, kind, name):
+    async def scenario(client):
+        await fill(client, kind)
+        distinct, repeated, *single = await client.ask_all([(name, "k", 299), (name, "k", -9_000), *[(name, "k")] * 9])
+        assert len(set(distinct) & set(MEMBERS)) == 299
+        assert set(repeated) == set(MEMBERS)
+        assert len(set(single)) > 1
+
+    run(scenario)
+
+
+def test_a_script_pops_the_same_members_when_it_is_rerun_for_their_keys(run):
+    script = "for _, key in ipairs(redis.call('spop', KEYS[1], 3)) do redis.call('incr', key) end return 1"
+
+    async def scenario(client):
+        await client.ask("SADD", "k", *range(3_000))
+        assert await client.ask_all([("EVAL", script, 1, "k"), ("DBSIZE",)]) == [1, 4]
+
+    run(scenario)
+
+
+def test_a_script_sees_doubles_and_pairs_in_resp3(run):
+    script = "redis.setresp(3) return redis.call('zrange', KEYS[1], 0, -1, 'withscores')[1][2].double * 2"
+
+    async def scenario(client):
+        assert await client.ask_all([("ZADD", "k", "1.5", "a"), ("EVAL", script, 1, "k")]) == [1, 3]
+
+    run(scenario)
+
+
+def test_approximate_trimming_removes_whole_blocks(run):
+    async def scenario(client):
+        await fill(client, "stream")
+        lines = "XTRIM k MAXLEN ~ 201; XTRIM k MAXLEN ~ 0 LIMIT 150; XTRIM k MINID ~ 250; XTRIM k MAXLEN ~ 0"
+        assert await ask(client, lines) == [0, 100, 100, 100]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("prefix", [(), ("EVAL", "return redis.call(unpack(ARGV))", 0)], ids=["command", "script"])
+def test_a_hash_is_json_up_to_the_threshold_and_a_tree_from_then_on(run, prefix):
+    async def scenario(client):
+        client.node.hash_bytes_max = len('{"b":"1"}')
+        await client.ask(*prefix, "HSET", "k", "b", 1)
+        assert await ask(client, "EXPIRE k 99; GET k") == [1, b'{"b":"1"}']
+        assert await client.ask(*prefix, "HSET", "k", "a", 2) == 1
+        assert await ask(client, "HDEL k a; HGETALL k; TTL k; TYPE k") == [1, [b"b", b"1"], 99, b"hash"]
+        assert "WRONGTYPE" in await client.ask("GET", "k")
+
+    run(scenario)
+
+
+def test_an_unchanged_hash_is_not_decoded_again_and_changes_do_not_reach_the_cache(run, monkeypatch):
+    async def scenario(client):
+        await ask(client, """SET k '{"a":"1"}'; HGET k a""")
+        with monkeypatch.context() as patched:
+            patched.delattr(hashes, "decode_hash")
+            await client.multi(("HSET", "k", "a", 2), ("SET", "k", '{"a":"1"}'))
+            assert await client.ask("HGET", "k", "a") == b"1"
+        assert await ask(client, """SET k '{"a":"3"}'; HGET k a""") == [b"OK", b"3"]
+
+    run(scenario)
+
+
+def test_the_cache_of_hashes_is_bounded():
+    cache = hashes.HashCache()
+    for number in range(40):
+        cache.encode(b"%d" % number, {b"field": b"x" * 500_000})
+    assert 0 < sum(2 * len(value) for value, _, _ in cache._entries.values()) <= limits.HASH_CACHE_BYTES_MAX
