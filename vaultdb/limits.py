@@ -93,6 +93,10 @@ COLLECTION_CHANGE_BYTES_MAX = 64 * MIB
 """The total size of the pages of collections that one command, transaction or script writes."""
 COLLECTION_WRITE_READ_BYTES_MAX = 128 * MIB
 """The total size of the pages that a write fetches. Those that its process has cached do not count."""
+COLLECTION_WORK_ELEMENTS_MAX = 1_000_000
+"""The number of elements that one command combines, samples or removes one by one."""
+HASH_CACHE_BYTES_MAX = 16 * MIB
+"""The memory for decoded JSON hashes in the api process, and in each process that runs scripts."""
 PAGE_CACHE_BYTES_MAX = 32 * MIB
 """The memory for decoded pages in the api process, and in each process that runs scripts."""
 SCRIPTS_MAX = 500

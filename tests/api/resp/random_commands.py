@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import re
 
+from vaultdb.api.resp.commands import lookup_command
+from vaultdb.api.resp.replies import CommandError
+
 TEMPLATES = {
     "list": """
         4 LPUSH|RPUSH key member+; LPUSHX|RPUSHX key member+; 2 LPOP|RPOP key [count]; BLPOP|BRPOP key [key] timeout;
@@ -64,6 +67,14 @@ _WORDS = {
 }
 
 
+def is_accepted(request):
+    """Return whether MULTI would queue the request."""
+    try:
+        return bool(lookup_command(request))
+    except CommandError:
+        return False
+
+
 class Generator:
     def __init__(self, rng, kinds):
         self.rng, self.time, self.templates = rng, 1, []
@@ -79,7 +90,9 @@ class Generator:
         if rng.random() < 0.15 and not template.startswith((" EXPIRE", "ZADD tied", "HINCRBYFLOAT")):
             at = rng.randint(1, len(words))
             words[at : at + rng.randrange(2)] = rng.choices(_WRONG, k=rng.randrange(2))
-        return [str(word).encode() for word in words]
+        request = [str(word).encode() for word in words]
+        has_empty_key = is_accepted(request) and b"" in lookup_command(request).keys_of(request[1:])
+        return self.request() if has_empty_key else request
 
     def expand(self, template):
         return [word for part in template.split() for word in self.words(self.rng.choice(part.split("|")))]

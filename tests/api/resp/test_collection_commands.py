@@ -6,7 +6,6 @@ import shlex
 
 import pytest
 
-from tests.api.auth.test_access import AuthNode
 from tests.api.resp.lua import test_execution
 from tests.btree.store import use_tiny_pages
 from vaultdb import limits

@@ -13,8 +13,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.api.resp.lua.test_execution import run  # noqa: F401
-from tests.api.resp.random_commands import TEMPLATES, Generator, read_reply, specified
+from tests.api.resp.lua import test_execution
+from tests.api.resp.random_commands import TEMPLATES, Generator, is_accepted, read_reply, specified
 from tests.api.resp.redis_server import PROGRAM, redis_server
 from tests.api.resp.wire import Wire, encoded
 from tests.btree.store import use_tiny_pages
@@ -22,6 +22,7 @@ from vaultdb.api.resp.commands import COMMANDS
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
 
+run = test_execution.run
 SCRIPT = "redis.setresp(%d) return redis.pcall(unpack(ARGV))"
 
 
@@ -62,7 +63,7 @@ class BothServers:
 
     async def compare(self, requests, way, protocol):
         commands = [COMMANDS[request[0]] for request in requests]
-        is_valid = all(command.accepts(len(request)) for command, request in zip(commands, requests, strict=True))
+        is_valid = all(map(is_accepted, requests))
         if way == "multi" or any(command.blocks for command in commands):
             replies = await self.ask([("MULTI",), *requests, ("EXEC",)])
             ours, theirs = (one[-1][1:] if is_valid else one[1:-1] for one in replies)
@@ -86,7 +87,7 @@ class BothServers:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("VAULTDB_SEEDS", "2"))))
 @pytest.mark.parametrize("kind", [*TEMPLATES, "mixed"])
-def test_random_commands(run, redis_port, monkeypatch, kind, seed):  # noqa: F811
+def test_random_commands(run, redis_port, monkeypatch, kind, seed):
     use_tiny_pages(monkeypatch)
     rng, protocol = random.Random(seed), 2 + seed % 2
     generator = Generator(rng, TEMPLATES if kind == "mixed" else [kind])

@@ -82,6 +82,7 @@ class AuthorizedNode(AwaitableKeys):
         self._principal = principal
         self._rights = principal.rights
         self._is_authorized = partial(revalidate, principal)
+        self.hash_bytes_max = node.hash_bytes_max
         self.reveals_leases = b"" in principal.rights.write
         self._revalidate = revalidate
         self._limiter: RateLimiter | None = None

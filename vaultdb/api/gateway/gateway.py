@@ -100,6 +100,7 @@ class Gateway(AwaitableKeys):
         this node. `cache` lets reads skip storage, and `lease` lets linearizable reads skip consensus while this node
         holds a lease. `commands_in_use` returns the version of the command format that the cluster uses.
         """
+        self.hash_bytes_max = settings.json_hash_bytes_max
         self._commands_in_use = commands_in_use
         self.instance_id = instance_id
         self._applied = applied

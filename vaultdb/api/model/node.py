@@ -52,6 +52,8 @@ PART_KEYS_MAX = limits.BATCH_OPERATIONS_MAX
 class KeyAccess(Protocol):
     """Reads and writes keys. The methods with a callback never raise, but pass errors to it."""
 
+    hash_bytes_max: int
+    """The size beyond which a Redis hash is stored as a collection instead of JSON."""
     reveals_leases: bool
     """Whether clients may see which lease a key is bound to. A client that knows a lease's id can revoke it, and so
     delete other clients' keys. `ReadValues` always include the lease.

@@ -246,13 +246,17 @@ class Subcommands:
 
     def __call__(self, *context_and_arguments: Any) -> Any:
         *context, arguments = context_and_arguments
+        return self.lookup(arguments)(*context, arguments[1:])
+
+    def lookup(self, arguments: Arguments) -> Callable[..., Any]:
+        """Return the handler. Raises CommandError for an unknown subcommand or a wrong number of arguments."""
         subcommand = arguments[0].decode(errors="replace")
         arity, handler = self._handlers.get(arguments[0].upper(), (0, None))
         if handler is None:
             raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try {self._name.upper()} HELP.")
         if not _matches_arity(arity, 1 + len(arguments)):
             raise wrong_arity(f"{self._name}|{subcommand.lower()}")
-        return handler(*context, arguments[1:])
+        return handler
 
 
 def reply_ok(_: RedisSession, __: Arguments) -> Reply:

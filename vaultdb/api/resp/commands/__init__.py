@@ -71,6 +71,8 @@ def lookup_command(request: list[bytes]) -> RedisCommand:
         if _is_http(request):
             raise HttpOnRedisPort
         raise wrong_arity(command.name)
+    if command.subcommands is not None and command.is_for_collections:
+        command.subcommands.lookup(request[1:])
     return command
 
 

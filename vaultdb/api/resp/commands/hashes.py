@@ -2,28 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from itertools import chain
-from vaultdb.btree.pages import leaf
 
 from vaultdb import limits
-from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import KeyCommand, KeyHandler
+from vaultdb.api.resp.arguments import Arguments, parse_integer, parse_sample
+from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.commands.strings import add_floats, parse_float
-from vaultdb.api.resp.patterns import GlobPattern
-from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, WRONG_TYPE, CommandError, Reply, wrong_arity
+from vaultdb.api.resp.datatypes.access import (
+    check_elements,
+    delete_keys,
+    in_order,
+    keys_to_change,
+    open_collection,
+    random_items,
+    read_items,
+    read_values,
+)
+from vaultdb.api.resp.datatypes.scanning import parse_cursor, scan_options, scan_tree
+from vaultdb.api.resp.replies import (
+    OK,
+    OVERFLOW,
+    CommandError,
+    PairsReply,
+    Reply,
+    ReplyLimit,
+    wrong_arity,
+)
 from vaultdb.api.resp.txn.buffer import TxnBuffer
+from vaultdb.btree.collection import Collection
+from vaultdb.btree.pages import leaf
+from vaultdb.btree.tree import Tree
+from vaultdb.errors import shown
 from vaultdb.kv import commands
 from vaultdb.kv.hashes import Fields, RedisHash, decode_hash
+from vaultdb.kv.pages import parse_summary
+from vaultdb.runtime.logs import logger
 
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
 
 
 def type_of(value: bytes | None) -> bytes:
-    """Return the type of a value that is not a collection, as TYPE names it."""
+    """Return the type of a value as TYPE names it."""
     if value is None:
         return b"none"
+    if summary := parse_summary(value):
+        return summary.kind.encode()
     return b"string" if decode_hash(value) is None else b"hash"
 
 
@@ -46,7 +70,7 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> int:
         if found.update(changes, buffer.hash_bytes_max if buffer.has_collections else limits.VALUE_BYTES_MAX):
             buffer.put_hash(key, found)
             return len(found.fields) - count
-        found = _as_tree(buffer, found.fields)
+        found = _as_tree(buffer, key, found.fields)
     check_elements([*changes, *changes.values()])
     (tree,) = found.trees
     count = sum([tree.put(name, changes[name]) is None for name in keys_to_change(tree, list(changes))])
@@ -54,12 +78,14 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> int:
     return count
 
 
-def _as_tree(buffer: TxnBuffer, fields: Fields) -> Collection:
+def _as_tree(buffer: TxnBuffer, key: bytes, fields: Fields) -> Collection:
     if not buffer.has_collections:
         raise CommandError(
             f"ERR the hash would exceed the size limit of {limits.VALUE_BYTES_MAX} bytes; run `vaultdb cluster upgrade`"
             " to allow larger hashes"
         )
+    if fields:
+        logger("api.redis").info("a hash is outgrowing JSON; HTTP reads and watches will see a summary", key=shown(key))
     converted = buffer.new_collection("hash")
     converted.trees[0].extend(in_order(converted.source, fields.items()))
     return converted

@@ -6,7 +6,7 @@ from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Subcommands
 from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
-from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string
+from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, SYNTAX, CommandError, Reply, simple_string
 from vaultdb.api.resp.session import parse_database
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
@@ -29,8 +29,8 @@ def _exists(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _type(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    if collection := buffer.collection(arguments[0]):
-        return simple_string(collection.kind)
+    if summary := buffer.summary(arguments[0]):
+        return simple_string(summary.kind)
     found = buffer.hash(arguments[0])
     return simple_string("string" if found is None else "hash" if found.fields else "none")
 
@@ -76,8 +76,8 @@ def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """Return the name of the encoding that Redis would use for the value, or for a large collection of its type."""
-    if collection := buffer.collection(arguments[0]):
-        return _ENCODINGS[collection.kind]
+    if summary := buffer.summary(arguments[0]):
+        return _ENCODINGS[summary.kind]
     value = buffer.value(arguments[0])
     if value is None:
         return None
@@ -96,8 +96,8 @@ def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """Return the size of the key and its value in bytes. SAMPLES is ignored."""
-    if collection := buffer.collection(arguments[0]):
-        return len(arguments[0]) + collection.size_bytes
+    if summary := buffer.summary(arguments[0]):
+        return len(arguments[0]) + summary.size_bytes
     value = buffer.value(arguments[0])
     return None if value is None else len(arguments[0]) + len(value)
 

@@ -10,9 +10,10 @@ from vaultdb import limits
 from vaultdb.api.model.node import Node, write
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import PAGE_KEYS_MAX, ScanSpec
-from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand
 from vaultdb.api.resp.commands.hashes import type_of
+from vaultdb.api.resp.datatypes.scanning import CURSORS_MAX, parse_cursor, scan_options
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
 from vaultdb.api.resp.session import RedisSession
@@ -71,9 +72,7 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
     if kind:
         found = [one for part in await read_all(node, keys, session.level) for one in part.found]
         keys = [
-            key
-            for key, one in zip(keys, found, strict=True)
-            if one is not None and ((kind_of(one) or "").encode() or type_of(one[VALUE_FIELD])) == kind
+            key for key, one in zip(keys, found, strict=True) if one is not None and type_of(one[VALUE_FIELD]) == kind
         ]
     cursor = _cursors.add(page.next) if page.more else 0
     return [b"%d" % cursor, keys]

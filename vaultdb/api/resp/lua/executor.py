@@ -116,6 +116,7 @@ class _RunningJob:
         """
         loader = PageLoader(self._fetch_pages, pause=lambda: None)
         self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version, loader)
+        self.buffer.hash_bytes_max, self.buffer.seed = job.hash_bytes_max, job.seed
         self._subscribers = dict(job.subscribers or {})
         if job.subscribers is not None:
             self.buffer.count_subscribers = self._count_subscribers

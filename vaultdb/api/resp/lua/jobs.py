@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from vaultdb import limits
 from vaultdb.kv import commands
 
 SCRIPT = b"EVAL"
@@ -48,6 +49,7 @@ class ScriptJob(NamedTuple):
     """The pages that a waiting job has asked for. Any job waits for the pages of its collections, so a job with such
     collections must be the only one that its process has been sent.
     """
+    hash_bytes_max: int = limits.VALUE_BYTES_MAX
 
 
 class JobDone(NamedTuple):

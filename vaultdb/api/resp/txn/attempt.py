@@ -127,6 +127,7 @@ class TxnAttempt:
             self.requests, self.found, self.now_ms, self.log_ms, transaction.protocol, self.listed, self.seed,
             transaction.node.commands_in_use, self.subscribers if has_subscribers else None,
             None if transaction.rights is None else (transaction.rights.read, transaction.rights.write),
+            hash_bytes_max=transaction.node.hash_bytes_max,
         )  # fmt: skip
 
     def execute(self, count_subscribers: Callable[[bytes], int], loader: PageLoader) -> JobOutcome:
@@ -135,6 +136,7 @@ class TxnAttempt:
         """
         buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use, loader)
         buffer.count_subscribers = count_subscribers
+        buffer.hash_bytes_max = self.transaction.node.hash_bytes_max
         limit = ReplyLimit()
         try:
             replies = [_checked(_execute_call(call, buffer), limit, loader) for call in self.transaction.calls]

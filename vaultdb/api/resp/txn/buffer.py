@@ -7,6 +7,8 @@ succeeds only if every key is still as it was read. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property
+from random import Random
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -26,6 +28,8 @@ from vaultdb.kv.store import COLLECTION_FIELDS, REVISION_FIELD, VALUE_FIELD, roo
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_COLLECTIONS, FIRST
 
 TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} bytes)"
+_HASH_CACHE = hashes.HashCache()
+_RANDOM = Random()
 _NOT_UPGRADED = (
     "ERR lists, sets, sorted sets, streams and hashes above 1 MiB are not available until the cluster is upgraded; run"
     " `vaultdb cluster upgrade` once all nodes have this release"
@@ -59,6 +63,10 @@ class TxnBuffer:
     """The keys of one transaction. Reads see earlier writes, and `commit_command` turns the writes into a command."""
 
     count_subscribers: Callable[[bytes], int] = staticmethod(lambda _: 0)
+    hash_bytes_max = limits.VALUE_BYTES_MAX
+    """The size beyond which a hash is stored as a collection instead of JSON."""
+    seed: int | None = None
+    """The seed of `random`. A script that is rerun must get the same random members, because they may name keys."""
 
     def __init__(
         self,
@@ -89,6 +97,14 @@ class TxnBuffer:
         self._collections: dict[bytes, Collection] = {}
         """The collections that have been decoded or changed. Their values in `_changes` are out of date."""
 
+    @cached_property
+    def random(self) -> Random:
+        return _RANDOM if self.seed is None else Random(self.seed)
+
+    @property
+    def has_collections(self) -> bool:
+        return self._commands_version >= COMMANDS_WITH_COLLECTIONS
+
     def has_key(self, key: bytes) -> bool:
         """Return whether the transaction has read or written the key. If not, the key's value is unknown, and the only
         possible operation is to overwrite it.
@@ -101,7 +117,7 @@ class TxnBuffer:
             raise CommandError(WRONG_TYPE)
         item = self.peek(key)
         if item is not None and key in self._unencoded:
-            item = self._changes[key] = item._replace(value=hashes.encode_hash(self._unencoded.pop(key).fields))
+            item = self._changes[key] = item._replace(value=_HASH_CACHE.encode(key, self._unencoded.pop(key).fields))
         return item
 
     def peek(self, key: bytes) -> BufferedValue | None:
@@ -145,7 +161,7 @@ class TxnBuffer:
 
     def require_collections(self) -> None:
         """Raise CommandError unless the cluster's command format has collections."""
-        if self._commands_version < COMMANDS_WITH_COLLECTIONS:
+        if not self.has_collections:
             raise CommandError(_NOT_UPGRADED)
 
     def put_collection(self, key: bytes, changed: Collection, expiry: BufferedValue | None = None) -> None:
@@ -177,7 +193,7 @@ class TxnBuffer:
             if value is None:
                 self._hashes[key] = hashes.RedisHash({})
             else:
-                fields = hashes.decode_hash(value)
+                fields = _HASH_CACHE.decode(key, value)
                 self._hashes[key] = None if fields is None else hashes.RedisHash(fields, len(value))
         return self._hashes[key]
 
