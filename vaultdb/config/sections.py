@@ -210,8 +210,6 @@ class ApiSettings:
     """Idle HTTP connections are closed after this time. Set it higher than your load balancer's idle timeout (often up
     to 350 s), or requests can be lost.
     """
-    json_hash_bytes_max: Annotated[int, Field(ge=0, le=limits.VALUE_BYTES_MAX)] = limits.VALUE_BYTES_MAX
-    """A Redis hash that grows beyond this size is stored as a collection instead of a JSON value."""
     allowed_hosts: tuple[Host, ...] = ()
     """Further host names that browsers may use for the nodes and the monitor if the cluster has no tokens."""
     extensions: tuple[str, ...] = ()
@@ -220,6 +218,8 @@ class ApiSettings:
     """Whether ordinary reads and writes of keys bypass Flask and its hooks. By default, they do unless `extensions` is
     set.
     """
+    json_hash_bytes_max: Annotated[int, Field(ge=0, le=limits.VALUE_BYTES_MAX)] = limits.VALUE_BYTES_MAX
+    """A Redis hash that grows beyond this size is stored as a collection instead of a JSON value."""
 
 
 @dataclass(frozen=True, config=STRICT)

@@ -574,7 +574,7 @@ def test_refusals_name_the_limit() -> None:
             (("EXPIRE", "a", 2**31 - 1), f"-ERR invalid expire time in 'expire' command: {ttl}"),
             (("APPEND", "a", value), "1048576 bytes"),
             (("SETRANGE", "a", len(value), "x"), "1048576 bytes"),
-            (("HSET", "h", "f", value), "1048576 bytes"),
+            (("HSET", "h", "f", value + "x"), "1048576 bytes"),
             (("INCRBYFLOAT", "n", "0." + "1" * 10_000), "10000 characters"),
         ):
             (answer,) = await client.ask(request)

@@ -94,7 +94,7 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         if entries or text != b">":
             reply += key, entries
         # A consumer that finds nothing must not write, or waiting consumers would wake each other for ever.
-        if entries or not group.has_consumer(request.consumer):
+        if entries or (text != b">" and not group.has_consumer(request.consumer)):
             group.touch_consumer(request.consumer, buffer.wall_ms)
             changed[key] = group
     for group in changed.values():
