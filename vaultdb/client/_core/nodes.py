@@ -145,6 +145,8 @@ class NodeSelector:
         before the next one gets any. `order` replaces the default order of preference.
         """
         order = order or self.by_rank
+        if avoid is not None:  # The pauses between retries may outlast the backoff, so failed nodes must come last.
+            order = sorted(order, key=lambda node: node.retry_at_ns if node.backoff_ms else 0)
         for node in order:
             if len(node.in_flight) < spill_at and node.retry_at_ns <= now_ns and node is not avoid:
                 return node
