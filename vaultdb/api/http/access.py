@@ -83,7 +83,8 @@ def rights_of(view: object, method: str) -> tuple[str, ...]:
 
 def marker_of(view: object, method: str, name: str) -> Any:
     """Return what a decorator has declared for a view, or None. A class-based view may have it on a method or class."""
-    view_class = getattr(view, "view_class", None)
+    if (view_class := getattr(view, "view_class", None)) is None:
+        return getattr(view, name, None)
     handler = getattr(view_class, method.lower(), getattr(view_class, "get", None) if method == "HEAD" else None)
     holders = (handler, getattr(view_class, "dispatch_request", None), view, view_class)
     return next((value for holder in holders if (value := getattr(holder, name, None))), None)

@@ -110,7 +110,7 @@ class ApiFlask(LoopFlask):
             LOOP_TIMER.enter(f"HTTP route {rule}")  # This is the pattern, which contains no key.
         view: Any = self.view_functions[rule.endpoint]
         if (route := self.routes.get(rule.endpoint)) is None:
-            _begin_audit(view)
+            _begin_audit(marker_of(view, method, "audit_event"))
         else:
             arguments = _validated_arguments(view, route.signature, request.view_args or {})
         if PUBLIC not in (rights := rights_of(view, method)):
@@ -177,21 +177,21 @@ def _validated_arguments(view: object, signature: Signature, variables: Mapping[
     for variable, text in variables.items():
         _, parse = get_args(signature.annotations[variable]) or (str, str)
         found[variable] = parse(text)
-    headers = g.caller.headers if "caller" in g else raw_headers()
+    headers = caller.headers if (caller := g.get("caller")) else raw_headers()
     if "key" in signature.annotations:
         before, _, after = str(request.url_rule).encode().partition(b"<key:key>")
         found["key"] = g.key = checks.checked_key(_raw_path().removeprefix(before).removesuffix(after))
     found["query"], found["headers"] = signature.parse_head(request.method, request.query_string, headers)
     body = _read_body(signature.body.bytes_max, headers)
-    _begin_audit(view, body)
+    _begin_audit(getattr(view, "audit_event", None), body)
     with greenlets.time_sliced(len(body)):
         found["body"] = signature.parse_body(body)
     return {name: value for name, value in found.items() if name in signature.annotations}
 
 
-def _begin_audit(view: object, body: bytes = b"") -> None:
+def _begin_audit(event: str | None, body: bytes = b"") -> None:
     """If the view is `audited`, log its event when the request ends."""
-    if (event := marker_of(view, request.method, "audit_event")) and (call := current_call()):
+    if event and (call := current_call()):
         name, address = call.request.id or request_id.new(), request.remote_addr or ""
         principal = g.caller.principal if "caller" in g else None
         entry = AdminAudit(event, _raw_path(), body or request.query_string, name, principal, address)
@@ -218,12 +218,13 @@ def _read_body(bytes_max: int, headers: Headers) -> bytes:
 def _finish_response(response: flask.Response) -> flask.Response:
     """Mark the response as a node's, and record what the audit log and the slow request log need."""
     response.headers.setdefault("Vaultdb-Api", "1")
-    if "reached_dispatch" not in g:
+    noted, rule = vars(g), request.url_rule  # Each use of one of Flask's proxies is slow.
+    if "reached_dispatch" not in noted:
         response.headers["Vaultdb-Extension"] = "1"
-    if "audit_entry" in g:
+    if "audit_entry" in noted:
         g.audit_entry.status = response.status_code
-    if (call := current_call()) is not None and request.url_rule is not None:
-        call.request.route, call.request.key = openapi.path_of(request.url_rule), g.get("key", b"")
+    if (call := current_call()) is not None and rule is not None:
+        call.request.route, call.request.key = openapi.path_of(rule), noted.get("key", b"")
     return response
 
 

@@ -24,7 +24,11 @@ def current_call() -> WsgiCall | None:
 
 
 def raw_headers() -> Headers:
-    return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in flask.request.headers}
+    return {
+        name.removeprefix("HTTP_").replace("_", "-").lower().encode("latin-1"): value.encode("latin-1")
+        for name, value in flask.request.environ.items()  # This is faster than `request.headers`.
+        if name.startswith("HTTP_") or (name in ("CONTENT_TYPE", "CONTENT_LENGTH") and value)
+    }
 
 
 def cancel_on_disconnect() -> None:
