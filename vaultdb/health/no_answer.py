@@ -64,6 +64,7 @@ class NoAnswer(Unavailable):
             refuses_status=self.status != 0,
             rejects_token=self.rejects_token or is_over_limit,
             is_over_limit=is_over_limit,
+            is_intercepted=self._is_from_extension,
             certificate_error=self.certificate_error,
             processes=tuple(map(parse_process, self.processes)),
             has_lost_data=self._problem.get("lost_data") is True,

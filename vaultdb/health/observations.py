@@ -43,6 +43,8 @@ class NodeObservation:
     """True if the node refused /status because of the caller's token."""
     is_over_limit: bool = False
     """True if that token is valid, but has exceeded one of its limits."""
+    is_intercepted: bool = False
+    """True if a hook of one of the node's extensions refused /status."""
     certificate_error: str = ""
     """The reason why the caller rejected the node's TLS certificate, or empty if it did not."""
     is_pending: bool = False
@@ -230,8 +232,8 @@ class ClusterObservation:
 
     @property
     def rejects_token(self) -> bool:
-        """Whether no node reported a status and at least one rejected the token with which it was polled."""
-        return not self.statuses and any(node.rejects_token for node in self.nodes)
+        """Whether no node reported a status and at least one refused the observer, for its token or in a hook."""
+        return not self.statuses and any(node.rejects_token or node.is_intercepted for node in self.nodes)
 
     @property
     def is_starting(self) -> bool:

@@ -85,7 +85,7 @@ def test_nodes_that_cannot_check_tokens_without_a_leader_count_as_reachable() ->
     why = "this node hears of no leader, so it cannot know which tokens are valid"
     findings = findings_by_code(*(observed(i, why, refuses_status=True) for i in range(5)))
     assert [*findings] == ["no_quorum"]
-    assert findings["no_quorum"].message(NOW_MS) == (f"No node reports its status: {why}; clients may be refused too")
+    assert findings["no_quorum"].message(NOW_MS) == (f"No node reports its status: {why}; clients are refused too")
 
 
 def test_learners_do_not_count_toward_the_quorum() -> None:
@@ -169,3 +169,10 @@ def test_a_throttled_token_is_not_a_lost_quorum(problem: dict[str, object], expe
     )
     assert list(findings) == ["no_token"]
     assert findings["no_token"].what.endswith(expected)
+
+
+def test_the_refusal_of_an_extension_is_not_a_lost_quorum() -> None:
+    refusal = NoAnswer("no", status=429, is_from_extension=True)
+    (finding,) = findings_by_code(*(refusal.observation(address(i)) for i in range(5))).values()
+    assert "own_routes_only" in finding.text(NOW_MS)
+    assert "token" not in finding.text(NOW_MS)

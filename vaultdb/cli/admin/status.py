@@ -80,7 +80,9 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
             click.echo(message)
         if cluster.config.exposure:
             click.echo(cluster.config.exposure)
-        if seen.serves or not any(node.observation.rejects_token for node in seen.nodes):
+        if seen.serves or not any(
+            one.observation.rejects_token or one.observation.is_intercepted for one in seen.nodes
+        ):
             click.echo(
                 f"The cluster is available: it has a leader ({leader}) and a quorum."
                 if seen.serves

@@ -23,8 +23,16 @@ RELEASES_DIFFER_S = 24 * 3600
 
 
 def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report that the nodes reject the token with which they were polled."""
-    if cluster.rejects_token and any(node.is_over_limit for node in cluster.nodes):
+    """Report that the nodes reject the token with which they were polled, or that an extension refuses the polls."""
+    if cluster.rejects_token and any(node.is_intercepted for node in cluster.nodes):
+        yield Finding(
+            code=NO_TOKEN,
+            severity=Severity.WARNING,
+            what="The nodes refuse to report their status",
+            why=next(node.error for node in cluster.nodes if node.is_intercepted),
+            effect="the cluster cannot be checked until you set that extension up in `own_routes_only`",
+        )
+    elif cluster.rejects_token and any(node.is_over_limit for node in cluster.nodes):
         yield Finding(
             code=NO_TOKEN,
             severity=Severity.WARNING,
@@ -104,7 +112,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
             what="No node reports its status" if is_refusing else "No node answers",
             why=", ".join(sorted({node.error for node in cluster.nodes if node.error})),
             effect=(
-                "clients may be refused too"
+                "clients are refused too"
                 if is_refusing
                 else "clients get no answer either, unless only this machine is cut off"
             ),
