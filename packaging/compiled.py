@@ -24,6 +24,9 @@ SOURCES = (
     "vaultdb/consensus/interfaces.py",  # protocols that tests implement with fakes
     "vaultdb/raft/protocol.py",
     "vaultdb/wire/ipc.py",  # mypyc cannot compile msgspec's Structs
+    "vaultdb/raft/messages.py",
+    "vaultdb/raft/state.py",
+    "vaultdb/consensus/peers/format.py",
     "vaultdb/wire/history.py",
     "vaultdb/kv/commands.py",  # checks types that mypyc would assume: it would add True as 1
 )

@@ -117,6 +117,7 @@ PURE_MODULES = {
     "heapq",
     "itertools",
     "json",
+    "msgspec",
     "operator",
     "random",
     "re",

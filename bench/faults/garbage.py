@@ -27,6 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psutil
 import zmq
+from msgspec import structs
 
 from bench.harness import results
 from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
@@ -86,7 +87,7 @@ class GarbageSender:
         self.answers = 0
         self.faults: list[str] = []
         status = cluster.request(0, "GET", "/cluster/members").json
-        sender = messages.SENDER._replace(cluster="local", cluster_id=status["cluster_id"], src=99)
+        sender = structs.replace(messages.SENDER, cluster="local", cluster_id=status["cluster_id"], src=99)
         self._frames = [
             peers.encode(sender, node, [item])
             for node in range(NODES)

@@ -111,7 +111,7 @@ class ChaosMember(Member):
             self._report_from_storage(ipc.Applied)
 
     def _report_from_storage(self, kind: type[ipc.Position]) -> None:
-        self.driver.on_storage(kind(self.instance_id, self.applied, 0, 0, 0))
+        self.driver.dispatcher.on_storage(kind(self.instance_id, self.applied, 0, 0, 0))
 
     def take_turn(self, *, is_first: bool) -> None:
         if is_first:
@@ -119,7 +119,7 @@ class ChaosMember(Member):
             self.missed_ticks = 0
         while self.connection_events:
             peer, is_connected = self.connection_events.popleft()
-            self.driver.on_connection(peer, connected=is_connected)
+            self.driver.housekeeping.on_connection(peer, connected=is_connected)
         if self.cluster.rng.random() < self.disk_probability:
             self.sync()
         for src in self.cluster.shuffled(range(NODES)):
@@ -228,8 +228,8 @@ class Run:
         self.batches += 1
         now_ns = self.cluster.now_ns
         deadline_ns = now_ns + 5 * NS_PER_S
-        member.driver.on_api(ipc.Propose(1, self.batches, deadline_ns, queued, PAYLOAD), now_ns)
-        member.driver.on_api(ipc.ReadIndex(1, -self.batches, deadline_ns, -1), now_ns)
+        member.driver.dispatcher.on_api(ipc.Propose(1, self.batches, deadline_ns, queued, PAYLOAD), now_ns)
+        member.driver.dispatcher.on_api(ipc.ReadIndex(1, -self.batches, deadline_ns, -1), now_ns)
         return self.batches
 
     def disturb(self, tick: int) -> None:

@@ -14,7 +14,8 @@ from typing import Any
 from msgspec.structs import astuple
 
 from vaultdb.config import Config, NodeAddress, NodeConfig
-from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.components import RandomIds
+from vaultdb.consensus.driver import Driver
 from vaultdb.consensus.interfaces import DriverInterfaces, SnapshotReceiving, SnapshotSending
 from vaultdb.consensus.log.tail import LogTail
 from vaultdb.consensus.log.wal import WriteAheadLog
@@ -22,6 +23,7 @@ from vaultdb.consensus.log.writer import Completion, LogWrite
 from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
 from vaultdb.consensus.peers.format import Fetch, Forward, Offer, PeerItem, Sender, decode, encode
 from vaultdb.consensus.process import first_membership, raft_config
+from vaultdb.consensus.status import consensus_status
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.kv.write_set import write_set
 from vaultdb.raft.messages import Append, Heartbeat, InstallSnapshot, NodeId, TimeoutNow
@@ -180,7 +182,7 @@ class Member:
             if other.is_up and other is not self:
                 other.reachable.add(self.node.id)
                 other.new_connections.append(self.node.id)
-        self.driver.on_storage(ipc.Subscribe(1, max(self.entries, default=0), 0, *self.clock_and_due()))
+        self.driver.dispatcher.on_storage(ipc.Subscribe(1, max(self.entries, default=0), 0, *self.clock_and_due()))
 
     def free_bytes(self) -> int:
         return self.disk_free_bytes
@@ -200,7 +202,7 @@ class Member:
         for other in self.cluster.members:
             if other.is_up and self.node.id in other.reachable:
                 other.reachable.discard(self.node.id)
-                other.driver.on_connection(self.node.id, connected=False)
+                other.driver.housekeeping.on_connection(self.node.id, connected=False)
 
     def wipe(self) -> None:
         """Delete the log and the storage state of a stopped node."""
@@ -270,10 +272,18 @@ class Member:
     # Methods that the tests call.
 
     def propose(self, batch: int, *, queued: bool = False, payload: bytes = PAYLOAD) -> None:
-        self.driver.on_api(ipc.Propose(1, batch, FAR_NS, queued, payload), self.cluster.now_ns)
+        self.driver.dispatcher.on_api(ipc.Propose(1, batch, FAR_NS, queued, payload), self.cluster.now_ns)
 
     def submit_read(self, batch: int, max_staleness_ms: int = -1) -> None:
-        self.driver.on_api(ipc.ReadIndex(1, batch, FAR_NS, max_staleness_ms), self.cluster.now_ns)
+        self.driver.dispatcher.on_api(ipc.ReadIndex(1, batch, FAR_NS, max_staleness_ms), self.cluster.now_ns)
+
+    def hang_disk(self, busy_ms: float) -> None:
+        """Pretend that a write began `busy_ms` ago. The housekeeping timer would have become due since then."""
+        self.disk_busy_ms = busy_ms
+        self.driver.housekeeping.due_ns = self.driver.housekeeping._next_check_ns = 0
+
+    def status(self) -> dict[str, Any]:
+        return consensus_status(self.driver.parts)
 
     def answers_to(self, batch: int) -> list[ipc.ToApi]:
         return [answer for answer in self.answers if answer.batch == batch]
@@ -301,7 +311,7 @@ class Member:
             if self.applies and self.entries:
                 applied = max(self.entries)
                 flushed = applied if self.flushed is None else self.flushed
-                self.driver.on_storage(ipc.Applied(1, applied, flushed, *self.clock_and_due()))
+                self.driver.dispatcher.on_storage(ipc.Applied(1, applied, flushed, *self.clock_and_due()))
 
     def clock_and_due(self) -> tuple[int, int]:
         """Return the log time and the time of the next expiry, as storage reports them."""
@@ -311,14 +321,14 @@ class Member:
         peers, self.new_connections = self.new_connections, []
         for peer in peers:
             if peer in self.connected:
-                self.driver.on_connection(peer, connected=True)
+                self.driver.housekeeping.on_connection(peer, connected=True)
 
     def administer(self, batch: int, operation: str, argument: Any = None) -> None:
         now_ns = self.cluster.now_ns
-        self.driver.on_api(ipc.Admin(1, batch, now_ns + 5_000 * NS_PER_MS, operation, argument), now_ns)
+        self.driver.dispatcher.on_api(ipc.Admin(1, batch, now_ns + 5_000 * NS_PER_MS, operation, argument), now_ns)
 
     def receive(self, frame: bytes) -> None:
-        self.driver.on_frame(decode(frame), self.cluster.now_ns)
+        self.driver.dispatcher.on_frame(decode(frame), self.cluster.now_ns)
 
     def forwarded_in(self, network: list[tuple[NodeId, NodeId, bytes]], term: int) -> list[tuple[int, int]]:
         """Return the keys of the proposals in flight from this node to the leader of `term`."""

@@ -77,11 +77,11 @@ class Node(Member):
             try:
                 decoded = decode(frame)
                 if self.program.announces_version:
-                    self.driver.on_frame(decoded, self.cluster.now_ns)
+                    self.driver.dispatcher.on_frame(decoded, self.cluster.now_ns)
                 elif type(decoded.items[0]) is Notice:
-                    self.driver._admission.on_notice(decoded.items[0])
+                    self.driver.parts.admission.on_notice(decoded.items[0])
                 elif type(decoded.items[0]) is not VersionAnnouncement:
-                    self.driver.on_frame(decoded, self.cluster.now_ns)
+                    self.driver.dispatcher.on_frame(decoded, self.cluster.now_ns)
             except BadRequest:
                 pass
             except Fatal as error:
@@ -113,4 +113,4 @@ class NextNode(Node):
 
 def in_use(cluster: Cluster) -> list[Versions]:
     """Return the format versions in use according to each running node."""
-    return [member.driver._admission.in_use for member in cluster.members if member.is_up]
+    return [member.driver.parts.admission.in_use for member in cluster.members if member.is_up]

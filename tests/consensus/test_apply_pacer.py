@@ -6,6 +6,7 @@ from msgspec.structs import astuple
 
 from vaultdb.consensus.apply_pacer import APPLY_DELAY_NS, ApplyPacer
 from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.consensus.timers import NEVER
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.wire import ipc
 
@@ -37,10 +38,10 @@ def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
     harness.commit(11, at_ns=1_000)
     harness.commit(12, at_ns=1_000 + APPLY_DELAY_NS - 1)
     assert harness.sent == []
-    assert harness.steps.wakes_at_ns(1_000) == 1_000 + APPLY_DELAY_NS
+    assert harness.steps.wakes_at_ns == 1_000 + APPLY_DELAY_NS
     harness.commit(13, at_ns=1_000 + APPLY_DELAY_NS)
     assert harness.sent == [13]
-    assert harness.steps.wakes_at_ns(1_000 + APPLY_DELAY_NS) is None
+    assert harness.steps.wakes_at_ns == NEVER
     harness.commit(14, at_ns=1_001 + APPLY_DELAY_NS)
     assert harness.sent == [13]
 
@@ -79,7 +80,7 @@ def test_entries_that_storage_had_no_room_for_follow_without_another_step() -> N
     harness = PacerHarness(window_bytes=1_000)
     harness.commit(100, at_ns=0)
     harness.commit(100, at_ns=APPLY_DELAY_NS)
-    assert harness.steps.wakes_at_ns(APPLY_DELAY_NS) is None
+    assert harness.steps.wakes_at_ns == NEVER
     while harness.sent[-1] < 100:
         before = harness.sent[-1]
         harness.storage.applied(9, before, 0)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from tests.consensus.cluster import Cluster, Member
 from vaultdb import limits
@@ -249,7 +250,7 @@ def test_a_follower_not_known_to_match_is_not_chosen_as_successor(cluster: Clust
     leader.propose(0)
     full.disk_free_bytes = 0
     cluster.run(200)
-    leader.driver.on_connection(slow.node.id, connected=True)
+    leader.driver.housekeeping.on_connection(slow.node.id, connected=True)
     leader.disk_free_bytes = 0
     cluster.run(150)
     slow.propose(1)
@@ -272,7 +273,7 @@ def test_a_stalled_leader_is_not_retried_in_every_loop_iteration(
         member.syncs = False
     leader.propose(0)
     cluster.run(50)
-    leader.disk_busy_ms = 2_000
+    leader.hang_disk(2_000)
     forwards = ForwardCounter(monkeypatch)
     others[0].propose(1)
     wait_ms = leader.node.config.api.leader_wait_ms
@@ -310,9 +311,9 @@ def test_the_space_report_of_a_peer_is_dropped_with_its_connection(cluster: Clus
     cluster.run(200)
     gone.kill()
     cluster.run(20)
-    assert leader.driver.status()["disk_full"] is False
+    assert leader.status()["disk_full"] is False
     leader.disk_free_bytes = RESERVE  # it remains the leader, and has space
-    assert leader.driver._disk_space.full == {full.node.id}
+    assert leader.driver.parts.disk_space.full == {full.node.id}
 
 
 def test_reads_continue_after_a_leader_change_among_full_nodes(cluster: Cluster) -> None:
@@ -394,7 +395,7 @@ def test_each_node_uses_only_its_share_of_space_between_disk_checks(cluster: Clu
     large_append = Append(1, 0, 3, 0, 0, 0, entries)
     assert space.trim_to_fit(large_append, voters) is None
     space.on_space(1, SpaceReport(has_space=False))
-    assert space.trim_to_fit(large_append, voters) == large_append._replace(entries=entries[:1])
+    assert space.trim_to_fit(large_append, voters) == structs.replace(large_append, entries=entries[:1])
     assert space.trim_to_fit(large_append, voters) is None
     lowest = disk_space_of(member, RESERVE // 16)
     lowest.on_space(1, SpaceReport(has_space=False))
@@ -425,13 +426,13 @@ def test_an_already_received_snapshot_is_installed(cluster: Cluster) -> None:
     done = InstallSnapshot(1, 0, 3, 1000, 3, b"")
     manifest = Manifest(cluster="local", node=1, index=1000, revision=1, clock_ms=1).document()
     assert low.trim_to_fit(done) == done
-    assert low.trim_to_fit(Offer(*done, "a-1", manifest)) is None
+    assert low.trim_to_fit(Offer(*structs.astuple(done), "a-1", manifest)) is None
 
 
 def test_the_status_reports_a_full_disk(cluster: Cluster) -> None:
     member = cluster.members[0]
-    assert not member.driver.status()["disk_full"]
+    assert not member.status()["disk_full"]
     member.disk_free_bytes = 5
     cluster.run(200)
-    assert member.driver.status()["disk_full"]
-    assert member.driver.status()["disk_free_bytes"] == 5
+    assert member.status()["disk_full"]
+    assert member.status()["disk_free_bytes"] == 5

@@ -124,7 +124,7 @@ def test_leadership_leaves_a_slow_disk_once_and_says_why(cluster: Cluster) -> No
     assert cluster.leader() is successor
     [handed_over] = [line for line in logs if line["event"] == "handing over leadership"]
     assert handed_over["why"] == f"the disk of {leader.node.name} takes 300 ms per sync"
-    assert leader.driver.status()["sync"]["typical_ms"] == 300
+    assert leader.status()["sync"]["typical_ms"] == 300
 
 
 def test_leadership_stays_where_all_disks_are_slow(cluster: Cluster) -> None:
@@ -132,7 +132,7 @@ def test_leadership_stays_where_all_disks_are_slow(cluster: Cluster) -> None:
     for member, sync_ms in zip(cluster.members, (300, 200, 250), strict=True):
         member.sync_ms = sync_ms
     write(cluster, 6_000)
-    assert all(member.driver.status()["sync"]["since_ms"] for member in cluster.members)
+    assert all(member.status()["sync"]["since_ms"] for member in cluster.members)
     assert cluster.leader() is leader
 
 
@@ -174,6 +174,6 @@ def test_leadership_stays_at_a_slow_disk_where_self_healing_is_off(tmp_path: Pat
     leader = cluster.elect()
     leader.sync_ms = 300
     write(cluster, 10_000)
-    assert leader.driver.status()["sync"]["since_ms"] is not None
+    assert leader.status()["sync"]["since_ms"] is not None
     assert cluster.leader() is leader
     cluster.close()

@@ -23,6 +23,7 @@ from vaultdb.consensus.peers.format import (
     PeerItem,
     decode,
 )
+from vaultdb.consensus.timers import NEVER
 from vaultdb.errors import BadRequest, CorruptData
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS
@@ -141,7 +142,7 @@ def test_a_proposal_that_a_snapshot_may_contain_is_not_resent(cluster: Cluster) 
     follower = cluster.follower()
     follower.propose(1)
     follower.turn()
-    placement = follower.driver._router
+    placement = follower.driver.parts.router
     assert len(placement) == 1
     placement.replaced(leader.raft.last_index + 1, leader.raft.term)
     assert len(placement) == 0
@@ -246,7 +247,7 @@ def test_a_node_that_does_not_lead_refuses_forwards_at_once_and_in_their_term(cl
     send_frame(rejecting, origin, Forward(rejecting.raft.term, [(1, 77, False, PAYLOAD)]))
     rejecting.turn()
     answers = [item for src, _, frame in cluster.network if src == rejecting.node.id for item in decode(frame).items]
-    assert ForwardAnswer(rejecting.raft.term, [[1, 77, REFUSED_LEADER]]) in answers
+    assert ForwardAnswer(rejecting.raft.term, [(1, 77, REFUSED_LEADER)]) in answers
 
 
 def test_an_unsent_forward_is_retried_in_the_same_term(cluster: Cluster) -> None:
@@ -271,7 +272,7 @@ def test_a_leader_whose_disk_hangs_hands_over_and_accepts_no_proposals(cluster: 
     """
     leader = cluster.elect()
     cluster.run(200)
-    leader.disk_busy_ms = 2_000.0
+    leader.hang_disk(2_000.0)
     leader.propose(1)
     cluster.step()
     assert leader.committed_batches() == []
@@ -286,7 +287,7 @@ def test_a_single_node_reports_a_hung_disk(tmp_path: Path) -> None:
     leader = cluster.elect()
     cluster.run(200)
     before = leader.raft.last_index
-    leader.disk_busy_ms = 2_000.0
+    leader.hang_disk(2_000.0)
     leader.propose(1)
     cluster.run(1600)
     [answer] = leader.answers_to(1)
@@ -345,8 +346,8 @@ def test_a_new_connection_begins_with_a_probe(cluster: Cluster) -> None:
     leader.propose(1)
     leader.turn()
     cluster.network = [packet for packet in cluster.network if packet[1] != follower.node.id]
-    leader.driver.on_connection(follower.node.id, connected=False)
-    leader.driver.on_connection(follower.node.id, connected=True)
+    leader.driver.housekeeping.on_connection(follower.node.id, connected=False)
+    leader.driver.housekeeping.on_connection(follower.node.id, connected=True)
     leader.turn()
     assert any(packet[:2] == (leader.node.id, follower.node.id) for packet in cluster.network)
 
@@ -359,14 +360,14 @@ def test_status_reports_since_when_a_peer_is_disconnected(cluster: Cluster) -> N
     leader, follower = cluster.elect(), cluster.follower()
 
     def away_ms() -> list[int | None]:
-        peers = leader.driver.status()["peers"]
+        peers = leader.status()["peers"]
         return [peer["disconnected_ms"] for peer in peers if peer["id"] == follower.node.id]
 
     assert away_ms() == [None]
-    leader.driver.on_connection(follower.node.id, connected=False)
+    leader.driver.housekeeping.on_connection(follower.node.id, connected=False)
     cluster.run(250)
     assert away_ms() == [250]
-    leader.driver.on_connection(follower.node.id, connected=True)
+    leader.driver.housekeeping.on_connection(follower.node.id, connected=True)
     assert away_ms() == [None]
 
 
@@ -428,7 +429,7 @@ def test_a_lease_answers_reads_without_a_round_and_a_suspended_machine_has_none(
     for batch in range(10):
         leader.submit_read(batch)
         cluster.run(100)
-    assert leader.driver.status()["has_lease"]
+    assert leader.status()["has_lease"]
     leader.submit_read(50)
     leader.turn()
     assert [type(answer) for answer in leader.answers_to(50)] == [ipc.ReadState]
@@ -465,15 +466,15 @@ def test_the_log_is_cut_once_every_member_has_it_and_storage_made_it_durable(clu
 
 def test_storage_that_holds_what_the_log_lacks_is_refused(cluster: Cluster) -> None:
     with pytest.raises(CorruptData, match="the database is at log index 99"):
-        cluster.members[0].driver.on_storage(ipc.Subscribe(1, 99, 99, 0, 0))
+        cluster.members[0].driver.dispatcher.on_storage(ipc.Subscribe(1, 99, 99, 0, 0))
 
 
 @pytest.mark.parametrize("message", [ipc.Entries(1, 1, []), ipc.Queued(1, 1, True)])
 def test_invalid_messages_from_local_processes_are_bad_requests(cluster: Cluster, message: ipc.Message) -> None:
     with pytest.raises(BadRequest):
-        cluster.members[0].driver.on_api(message, 0)
+        cluster.members[0].driver.dispatcher.on_api(message, 0)
     with pytest.raises(BadRequest):
-        cluster.members[0].driver.on_storage(message)
+        cluster.members[0].driver.dispatcher.on_storage(message)
 
 
 @pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, 1, 3, 4, 5))])
@@ -532,7 +533,7 @@ def deliver(member: Member, _src: int, frame: bytes) -> None:
 
 
 def send_frame(member: Member, src: Member, *items: PeerItem) -> None:
-    member.driver.on_frame(PeerFrame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
+    member.driver.dispatcher.on_frame(PeerFrame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
 
 
 def test_a_quiet_node_applies_in_steps_without_delaying_waiters(cluster: Cluster) -> None:
@@ -548,7 +549,7 @@ def test_a_quiet_node_applies_in_steps_without_delaying_waiters(cluster: Cluster
         cluster.step()
     assert index in origin.entries
     assert index not in leader.entries
-    assert leader.driver.wakes_at_ns is not None
+    assert leader.driver.wakes_at_ns != NEVER
     other.submit_read(2)
     while other.raft.commit_index < index or not other.answers_to(2):
         cluster.step()

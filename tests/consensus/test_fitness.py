@@ -55,7 +55,7 @@ def test_leadership_leaves_a_node_whose_links_lose_packets(cluster: Cluster) -> 
     assert successor is not leader
     [why] = [line["why"] for line in lines if line["event"] == "handing over leadership"]
     assert why.startswith(f"the links of {leader.node.name} lose")
-    lossy = [row["id"] for row in successor.driver.status()["peers"] if row["lost_percent"] >= 10]
+    lossy = [row["id"] for row in successor.status()["peers"] if row["lost_percent"] >= 10]
     assert lossy == [leader.node.id]
     run(cluster, 10, lossy={leader.node.id})
     assert cluster.leader() is successor
@@ -119,7 +119,7 @@ def test_leadership_leaves_a_hung_disk_even_if_peer_disk_speeds_are_unknown(clus
     run(cluster, 3)
     for member in cluster.members:
         if member is not leader:
-            leader.driver.on_connection(member.node.id, connected=True)
+            leader.driver.housekeeping.on_connection(member.node.id, connected=True)
     leader.syncs, leader.disk_busy_ms = False, 1_500
     for _ in range(40):
         cluster.step(50)
@@ -134,5 +134,5 @@ def test_a_leader_of_an_earlier_release_refuses_reports(cluster: Cluster, monkey
     run(cluster, 4)
     assert cluster.leader() is leader
     assert (follower.node.id, 1) in follower.committed_batches()
-    assert not leader.driver.is_waiting
-    assert not follower.driver.is_waiting
+    assert not leader.driver.housekeeping.is_waiting
+    assert not follower.driver.housekeeping.is_waiting

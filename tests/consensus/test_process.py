@@ -61,17 +61,17 @@ def test_time_advances_before_incoming_messages_are_handled(
     now_ns = monotonic_ns()
     results: list[object] = []
 
-    def receive() -> Iterator[PeerFrame]:
+    def receive() -> list[PeerFrame]:
         nonlocal now_ns
         now_ns += 80 * NS_PER_MS
-        yield PeerFrame(Sender("local", "", 1, 1, 1, 0, 0), 0, [Heartbeat(1, 0, 1, 0, 0, 1)])
+        return [PeerFrame(Sender("local", "", 1, 1, 1, 0, 0), 0, [Heartbeat(1, 0, 1, 0, 0, 1)])]
 
     with monkeypatch.context() as patches:
         patches.setattr(process, "monotonic_ns", lambda: now_ns)
         patches.setattr(node._waiter, "wait", lambda _: {node._peers.listener})
         patches.setattr(node._peers, "receive", receive)
         patches.setattr(node._driver, "advance_ticks", results.append)
-        patches.setattr(node._driver, "on_frame", lambda frame, _: results.append(frame.items[0]))
-        node._ticked_ns = now_ns
+        patches.setattr(node._driver.dispatcher, "on_frame", lambda frame, _: results.append(frame.items[0]))
+        node._ticker._ticked_ns = now_ns
         node._run_once()
     assert results == [8, Heartbeat(1, 0, 1, 0, 0, 1)]

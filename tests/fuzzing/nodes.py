@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 
+from msgspec import structs
 from msgspec.structs import astuple
 
 from bench.load import messages
@@ -40,15 +41,15 @@ _WORDS = (
 def peer_frame(frame: bytes) -> None:
     """consensus/peers/format.py: a frame that is read is the same when it is written again; all else is BadRequest."""
     try:
-        sender, dst, items = peers.decode(frame)
+        sender, dst, items = structs.astuple(peers.decode(frame))
     except BadRequest:
         return
     entries = [entry for item in items if isinstance(item, Append) for entry in item.entries]
-    assert all([*map(type, entry)] == [int, int, int, bytes] for entry in entries)
+    assert all([*map(type, structs.astuple(entry))] == [int, int, int, bytes] for entry in entries)
     if items:
         again = peers.decode(peers.encode(sender, dst, items))
         assert (again.dst, again.items) == (dst, items)
-        assert again.sender[:-1] == sender[:-1]
+        assert structs.replace(again.sender, version=sender.version) == sender
 
 
 _OF_PROCESSES = (

@@ -8,6 +8,7 @@ from itertools import permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import structs
 
 from tests.raft.cluster import Cluster, is_commit_notice
 from vaultdb.errors import BrokenInvariant, Busy, IoFailed
@@ -133,7 +134,7 @@ class TestLogAndVoteSafety:
         """
         cluster = Cluster(pre_vote=False)
         cluster.members[0].holds_writes = True
-        cluster.tick(0, count=20)
+        cluster.tick(0, count=19)
         assert cluster[0].role is Role.CANDIDATE
         assert cluster.wire == []
         cluster.sync(0)
@@ -263,7 +264,7 @@ class TestLogAndVoteSafety:
         follower.core.applied(3)
         follower.disk.cut(3)
         follower.core.compact(3)
-        for append in (late, late._replace(prev_index=0, prev_term=0, entries=[])):
+        for append in (late, structs.replace(late, prev_index=0, prev_term=0, entries=[])):
             follower.core.step(append)
             cluster.process_readys(1)
             answer = cluster.wire.pop()
@@ -271,7 +272,7 @@ class TestLogAndVoteSafety:
             assert (answer.accepted, answer.index) == (True, 4)
         assert follower.log() == [(4, 1)]
         longer = [Entry(1, index, EntryKind.COMMAND, b"x") for index in range(2, 7)]
-        follower.core.step(late._replace(entries=longer))
+        follower.core.step(structs.replace(late, entries=longer))
         assert [index for index, _ in follower.log()] == [4, 5, 6]
 
     def test_a_higher_term_is_not_a_vote(self) -> None:
@@ -763,7 +764,7 @@ def test_odd_messages_do_no_harm(incoming: list[Message], leads: bool) -> None:
     for message in incoming:
         term, commit = cluster[0].term, cluster[0].commit_index
         try:
-            cluster[0].step(message._replace(dst=0) if rng.random() < 0.9 else message)
+            cluster[0].step(structs.replace(message, dst=0) if rng.random() < 0.9 else message)
         except BrokenInvariant:
             return
         cluster.process_readys(0)

@@ -35,7 +35,7 @@ def restored(*terms: int, commit: int = 0) -> tuple[RaftLog, SimulatedDisk]:
 
 def write(log: RaftLog, disk: SimulatedDisk, number: int) -> None:
     """Write the unwritten entries to the disk, and report them as durable."""
-    disk.pending.append(Write(number, None, log.take_unwritten(), []))
+    disk.pending.append(Write(number, None, log.take_unwritten()[1], []))
     log.written(number)
     disk.complete_one()
     log.persisted(number)
@@ -84,10 +84,10 @@ class TestMerge:
 class TestDurability:
     def test_stable_follows_the_writes_in_order(self) -> None:
         log = log_with(1, 1)
-        assert [entry.index for entry in log.take_unwritten()] == [1, 2]
+        assert [entry.index for entry in log.take_unwritten()[1]] == [1, 2]
         log.written(1)
         log.append(entries(3, 1))
-        assert [entry.index for entry in log.take_unwritten()] == [3]
+        assert [entry.index for entry in log.take_unwritten()[1]] == [3]
         log.written(2)
         assert (log.stable_index, log.has_unwritten, log.writes_outstanding) == (0, False, True)
         log.persisted(1)
@@ -116,7 +116,7 @@ class TestDurability:
         log.take_unwritten()
         log.written(1)
         log.merge(entries(3, 2))
-        assert [entry.index for entry in log.take_unwritten()] == [3]
+        assert [entry.index for entry in log.take_unwritten()[1]] == [3]
         log.written(2)
         log.persisted(1)
         assert log.stable_index == 2
@@ -290,7 +290,7 @@ class TestRestore:
         log.restore(self.SNAPSHOT)
         assert (log.base_index, log.commit_index, log.last_index, log.last_term) == (9, 9, 9, 3)
         assert (log.membership, log.membership_index) == (Membership((4, 5)), 9)
-        assert (log.memory_bytes, log.uncommitted_bytes, log.take_unwritten()) == (0, 0, [])
+        assert (log.memory_bytes, log.uncommitted_bytes, log.take_unwritten()[1]) == (0, 0, [])
         assert (log.term(9), log.matches(9, 3), log.matches(10, 3)) == (3, True, False)
         log.append(entries(10, 3))
         assert (terms(log), log.memory_bytes) == ([3], 10)
@@ -300,7 +300,7 @@ class TestRestore:
         log = log_with(1, 1)
         log.restore(self.SNAPSHOT)
         assert log.has_unwritten
-        assert (log.take_snapshot(), log.take_snapshot()) == (self.SNAPSHOT, None)
+        assert (log.take_unwritten()[0], log.take_unwritten()[0]) == (self.SNAPSHOT, None)
         assert not log.has_unwritten
 
     def test_writes_in_flight_do_not_make_a_snapshot_durable(self) -> None:
@@ -310,7 +310,7 @@ class TestRestore:
         log.restore(self.SNAPSHOT)
         log.persisted(1)
         assert (log.stable_index, log.durable_commit_index) == (0, 0)
-        log.take_snapshot()
+        log.take_unwritten()
         log.written(2)
         log.append(entries(10, 3))
         log.take_unwritten()

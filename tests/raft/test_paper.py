@@ -88,7 +88,7 @@ class TestElection:
         cluster = Cluster(pre_vote=False)
         cluster.tick(0, count=9)
         assert cluster[0].role is Role.FOLLOWER
-        cluster.tick(0, count=11)
+        cluster.tick(0, count=10)
         assert (cluster[0].role, cluster[0].term) == (Role.CANDIDATE, 1)
         assert cluster.members[0].disk.hard_state.vote == 0
         assert {message.dst for message in cluster.wire if isinstance(message, VoteRequest)} == {1, 2}
@@ -120,7 +120,7 @@ class TestElection:
 
     def test_a_candidate_with_a_majority_leads(self) -> None:
         cluster = Cluster(5, pre_vote=False)
-        cluster.tick(0, count=20)
+        cluster.tick(0, count=19)
         cluster[0].step(VoteResponse(1, 0, 1, granted=True, pre=False))
         cluster[0].step(VoteResponse(1, 0, 1, granted=True, pre=False))
         assert cluster[0].role is Role.CANDIDATE, "one voter has one vote"
@@ -129,7 +129,7 @@ class TestElection:
 
     def test_a_candidate_rejected_by_a_majority_becomes_a_follower(self) -> None:
         cluster = Cluster(pre_vote=False)
-        cluster.tick(0, count=20)
+        cluster.tick(0, count=19)
         cluster[0].step(VoteResponse(1, 0, 1, granted=False, pre=False))
         assert cluster[0].role is Role.CANDIDATE
         cluster[0].step(VoteResponse(2, 0, 1, granted=False, pre=False))
@@ -137,7 +137,7 @@ class TestElection:
 
     def test_a_candidate_concedes_to_the_leader_of_its_term(self) -> None:
         cluster = Cluster(pre_vote=False)
-        cluster.tick(0, count=20)
+        cluster.tick(0, count=19)
         cluster[0].step(Heartbeat(2, 0, 1, 0, 0, 0))
         assert (cluster[0].role, cluster[0].leader, cluster[0].term) == (Role.FOLLOWER, 2, 1)
 

@@ -24,6 +24,7 @@ a time limit.
     leases              the safety properties of read leases; read_leases.pml models them for Spin
     queued_writes       bursts of asynchronous writes, and the checks of their order and delay
     read_path           all kinds of commands and reads at a lease holder, with the real code in place of the models
+    wake_ups            the check that a process never sleeps while it has work
     liveness            the checks that the cluster recovers after the faults stop
     cluster, runner     running one seed; running many
     elections           how long writes are blocked when a leader fails

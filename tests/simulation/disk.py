@@ -231,7 +231,7 @@ class SimulatedWriter:
             self._disk.apply(write)
         written: Any = self._running
         self._running = []
-        return Completion(written[-1].number, written, took_ns)
+        return Completion(max(write.number for write in written), written, took_ns)
 
     def busy_ms(self, now_ns: int) -> float:
         return (now_ns - self._since_ns) / NS_PER_MS if self._running else 0.0

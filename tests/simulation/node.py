@@ -18,17 +18,19 @@ from tests.simulation.pace import Pace
 from tests.simulation.queued_writes import QueuedWriteChecker
 from tests.simulation.snapshots import Snapshots
 from tests.simulation.storage import State, Storage, write_set
+from tests.simulation.wake_ups import check_wake_ups
 from tests.simulation.world import CLOCK_PERMILLE_MAX, CLOCK_PERMILLE_MIN, NodeClock
 from vaultdb.config import NodeConfig
-from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.components import RandomIds
+from vaultdb.consensus.driver import Driver
 from vaultdb.consensus.interfaces import DriverInterfaces
 from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.consensus.process import first_membership, raft_config
 from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.consensus.timers import Ticker
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
-from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS
 from vaultdb.wire import ipc
 from vaultdb.wire.lease import SharedLease
 
@@ -37,7 +39,6 @@ if TYPE_CHECKING:
 
 _STEPS = 8
 """The number of steps in a loop iteration. The process may be paused before any of them."""
-_WAITING_POLL_MS = 50
 _INSTALL_NS = 2 * NS_PER_MS
 _STREAM_WINDOW_BYTES = 2_000
 _SHARED_BYTES = 4_096
@@ -96,9 +97,6 @@ class Member:
         """True if the disks were wiped or replaced by an old copy, so the other nodes must ignore this one."""
         self.paused_until_ns = 0
         self._held_until_ns = 0
-        raft = node.config.raft
-        self._tick_ns = raft.tick_ms * NS_PER_MS
-        self._ticks_max = max(1, raft.election_timeout_min_ms // (3 * raft.tick_ms))
 
     def new_disk(self) -> None:
         """Erase everything that the node has stored."""
@@ -123,7 +121,7 @@ class Member:
         self._wake_at_ns: int | None = None
         self._busy_until_ns = 0
         self._led_term = 0
-        self._ticked_ns = self.clock.now_ns()
+        self._ticker = Ticker(self.node.config.raft, self.clock.now_ns())
         self._make_processes()
         self.world.note(f"n{self.id} starts with {self.log.restored}")
         self.cluster.checks.commits.on_restart(self.id)
@@ -294,18 +292,18 @@ class Member:
         yield 1
         now_ns = self.clock.now_ns()
         yield 2
-        driver.advance_ticks(self._ticks_passed(now_ns))
+        driver.advance_ticks(self._ticker.take_ticks(now_ns))
         yield 3
         changes, self._connection_changes = self._connection_changes, []
         for peer, connected in changes:
-            driver.on_connection(peer, connected=connected)
+            driver.housekeeping.on_connection(peer, connected=connected)
         if self.writer.done:
             driver.on_durable(self.writer.completions())
         yield 4
         for frame in frames:
             for item in frame.items:
                 self.world.note(("got", (frame.sender.src, self.id), item))
-            driver.on_frame(frame, now_ns)
+            driver.dispatcher.on_frame(frame, now_ns)
         yield 5
         self._take_local(now_ns)
         yield 6
@@ -324,9 +322,9 @@ class Member:
         from_local, self._from_local = self._from_local, []
         for origin, message in from_local:
             if origin == ipc.API:
-                self.driver.on_api(message, now_ns)
+                self.driver.dispatcher.on_api(message, now_ns)
             else:
-                self.driver.on_storage(message)
+                self.driver.dispatcher.on_storage(message)
 
     def _turned(self) -> None:
         checks = self.cluster.checks
@@ -341,6 +339,7 @@ class Member:
         if self.plan.read_leases:
             self.cluster.read_leases.check_marks(members)
             self.cluster.read_leases.check_progress(self)
+        check_wake_ups(self.driver)
         if self.raft.role is Role.LEADER and self._led_term != self.raft.term:
             self._led_term = self.raft.term
             self.cluster.administrator.led_by(self)
@@ -352,25 +351,15 @@ class Member:
         """Return the time of the next wake-up, on this node's clock."""
         if self._has_input:
             return 0
-        due_ns = self._ticked_ns + self.driver.ticks_until_due() * self._tick_ns
-        if self.driver.wakes_at_ns is not None:
-            due_ns = min(due_ns, self.driver.wakes_at_ns)
-        longest_ms = _WAITING_POLL_MS if self.driver.is_waiting else HEARTBEAT_INTERVAL_MS
-        return min(due_ns, self.clock.now_ns() + min(longest_ms * NS_PER_MS, self._ticks_max * self._tick_ns))
+        now_ns, is_waiting = self.clock.now_ns(), self.driver.housekeeping.is_waiting
+        sleep_ns = self._ticker.sleep_ns(self.raft.ticks_until_due(), now_ns, is_waiting=is_waiting)
+        return min(now_ns + sleep_ns, self.driver.wakes_at_ns)
 
     @property
     def _has_input(self) -> bool:
         return bool(
             self._frames or self._from_local or self._connection_changes or self._between_turns or self.writer.done
         )
-
-    def _ticks_passed(self, now_ns: int) -> int:
-        ticks = (now_ns - self._ticked_ns) // self._tick_ns
-        if ticks > self._ticks_max:
-            self._ticked_ns = now_ns
-            return self._ticks_max
-        self._ticked_ns += ticks * self._tick_ns
-        return ticks
 
     @property
     def shown_index(self) -> int | None:

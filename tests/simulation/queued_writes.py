@@ -83,5 +83,5 @@ class QueuedWriteChecker:
         if raft.transferring != NOBODY or member.id not in raft.membership.voters:
             raise Violation(f"n{member.id} is giving up the leadership without having appended {list(self._owed)}")
         due_ns, wakes_at_ns = min(self._owed.values()) + COLLECT_NS, member.driver.wakes_at_ns
-        if wakes_at_ns is None or max(now_ns, wakes_at_ns) > due_ns:
+        if max(now_ns, wakes_at_ns) > due_ns:
             raise Violation(f"n{member.id} does not append {list(self._owed)} in time")

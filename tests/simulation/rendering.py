@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Any
+
+from msgspec import structs
 
 from tests.raft.rendering import message_text, ready_lines
 from vaultdb.raft.messages import KINDS, Append, Entry, EntryKind
@@ -20,7 +21,7 @@ _WIDTH = 160
 def _readable(entries: Iterable[Entry]) -> list[Entry]:
     """Return the entries with each command payload replaced by a description of its session, key and value."""
     return [
-        entry._replace(payload=_commands(entry.payload).encode()) if entry.kind == EntryKind.COMMAND else entry
+        structs.replace(entry, payload=_commands(entry.payload).encode()) if entry.kind == EntryKind.COMMAND else entry
         for entry in entries
     ]
 
@@ -43,10 +44,10 @@ def _lines(what: Any) -> list[str]:
         case str():
             return [what]
         case (int(node), Ready() as ready):
-            return ready_lines(node, replace(ready, entries=_readable(ready.entries)))
+            return ready_lines(node, structs.replace(ready, entries=_readable(ready.entries)))
         case (str(verb), (src, dst), item):
             if isinstance(item, Append):
-                item = item._replace(entries=_readable(item.entries))
+                item = structs.replace(item, entries=_readable(item.entries))
             text = (type(item) in _RAFT and message_text(item)) or f"n{src} → n{dst}  {str(item)[:_WIDTH]}"
             return [f"{verb}  {text}"]
     raise AssertionError(what)

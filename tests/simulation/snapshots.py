@@ -137,7 +137,7 @@ class Snapshots(NoSnapshots):
 
     def _offer(self, peer: NodeId) -> None:
         state = self._offered[peer] = self._endpoint.storage.flushed
-        self._endpoint.driver.snapshot_created(peer, state.index)
+        self._endpoint.driver.dispatcher.snapshot_created(peer, state.index)
 
     def _failed(self, peer: NodeId) -> None:
-        self._endpoint.before_turn(lambda: self._endpoint.driver.snapshot_failed(peer))
+        self._endpoint.before_turn(lambda: self._endpoint.driver.dispatcher.snapshot_failed(peer))

@@ -19,6 +19,7 @@ from tests.simulation.plan import QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEED
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
+from vaultdb.consensus.status import consensus_status
 
 
 @pytest.fixture(autouse=True)
@@ -104,7 +105,10 @@ def test_collected_writes_keep_their_order_under_faults(first: int, seeds: int) 
 def test_every_node_reports_its_status() -> None:
     """A liveness failure reports the status. Planted bug: the simulated log lacks an attribute that the status uses."""
     members = [member for member in run_seed(1).members.values() if member.is_up]
-    results = [(status["role"], status["last_term"]) for status in (member.driver.status() for member in members)]
+    results = [
+        (status["role"], status["last_term"])
+        for status in (consensus_status(member.driver.parts) for member in members)
+    ]
     assert results == [(member.raft.role.value, member.log.last_term) for member in members]
     assert results
 

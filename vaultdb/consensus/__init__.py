@@ -1,7 +1,9 @@
 """The consensus process, which runs the Raft core with real clocks, a write-ahead log and sockets to the peers.
 
-process.py, driver.py             the event loop, and the driver that connects the Raft core to everything else
-interfaces.py, dispatcher.py      the driver's dependencies; the routing of the items that peers send
+process.py, driver.py             the event loop, and the path of a write through the Raft core; start here
+dispatcher.py                     the routing of incoming messages
+housekeeping.py, timers.py        all work that is not part of a write or a read; the loop's time
+components.py, interfaces.py      the construction of the parts below; what they need from the outside world
 requests/                         proposals and read indexes of the api process
 log/, retention.py                the write-ahead log, and when it is cut
 archiving.py                      the log for the archiver, and the archiver's report

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.consensus.timers import NEVER
 from vaultdb.raft.messages import Entry
 from vaultdb.runtime.clock import NS_PER_MS
 
@@ -35,8 +36,10 @@ class ApplyPacer:
         """Until this time, committed entries are sent to storage without delay. The time is on the monotonic clock that
         also runs during suspend (`boot_ns`).
         """
-        self._due_ns: int | None = None
-        """The time at which the delayed entries are sent, or None if there are none."""
+        self._due_ns = NEVER
+        """The time from which the delayed entries are sent. If storage has no room for all, the rest stay due."""
+        self.wakes_at_ns = NEVER
+        """The future time at which delayed entries are due."""
 
     def expedite(self, index: int) -> None:
         """Send the entries up to `index` as soon as they are committed, because a client is waiting for them."""
@@ -55,17 +58,15 @@ class ApplyPacer:
         further.
         """
         next_index = self._storage.next_index
-        if next_index is not None and next_index <= commit_index:
+        if next_index <= commit_index:
             if next_index > self._needed_index and boot_ns >= self._reading_until_ns and not self._has_recent_reads():
-                if self._due_ns is None:
+                if self._due_ns == NEVER:
                     self._due_ns = boot_ns + APPLY_DELAY_NS
                 if boot_ns < self._due_ns:
+                    self.wakes_at_ns = self._due_ns
                     return
             self._storage.pump(commit_index, entries)
             next_index = self._storage.next_index
-        if next_index is None or next_index > commit_index:
-            self._due_ns = None  # if entries remain, they stay due, and follow once storage has room
-
-    def wakes_at_ns(self, boot_ns: int) -> int | None:
-        """Return the future time at which delayed entries are due, or None."""
-        return self._due_ns if self._due_ns is not None and self._due_ns > boot_ns else None
+        if next_index > commit_index:
+            self._due_ns = NEVER
+        self.wakes_at_ns = NEVER

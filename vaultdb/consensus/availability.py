@@ -10,11 +10,9 @@ from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.quorum import has_quorum, majority
 from vaultdb.raft.state import Role
-from vaultdb.runtime.clock import NS_PER_MS
 
 OUTAGE_MS = 2_000
 """An outage is logged once it has lasted this long. An election takes less."""
-_CHECK_INTERVAL_NS = 100 * NS_PER_MS
 
 
 class Availability:
@@ -31,15 +29,13 @@ class Availability:
             grace_ms=OUTAGE_MS,
             level="error",
         )
-        self._next_ns = 0
 
-    def update(self, now_ns: int) -> None:
-        if now_ns >= self._next_ns:
-            self._next_ns = now_ns + _CHECK_INTERVAL_NS
-            if self.leads_quorum or self.reaches_leader:
-                self._outage.report(False, now_ns)
-            else:
-                self._outage.report(True, now_ns, why=self.unavailable_reason())
+    def report(self, now_ns: int, *, leads_quorum: bool) -> None:
+        """Log the beginning or the end of an outage."""
+        if leads_quorum or self.reaches_leader:
+            self._outage.report(False, now_ns)
+        else:
+            self._outage.report(True, now_ns, why=self.unavailable_reason())
 
     @property
     def leads_quorum(self) -> bool:

@@ -26,6 +26,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Set
 from itertools import takewhile
 
+from msgspec import structs
+
 from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Disk, Peers
 from vaultdb.consensus.peers.format import Offer, PeerItem, SpaceReport
@@ -54,7 +56,7 @@ class DiskSpaceMonitor:
         self._reserve_bytes = reserve_bytes
         self._full: set[NodeId] = set()
         self._next_ns = self._next_report_ns = 0
-        self._refuses_commands = self._refuses_earlier_terms = False
+        self.refuses_commands = self._refuses_earlier_terms = False
         self._spare_bytes = 0
         """The bytes of entries that this node may still accept despite its full disk, until the next check of the free
         space.
@@ -121,11 +123,11 @@ class DiskSpaceMonitor:
         the rest. `voter_sets` are those of the current membership.
         """
         if type(item) is Append and item.entries:
-            fits = self._entries_that_fit(item, voter_sets) if self._refuses_commands else item.entries
+            fits = self._entries_that_fit(item, voter_sets) if self.refuses_commands else item.entries
             self._is_dropping = len(fits) < len(item.entries)
             # An append without entries would be acknowledged at its start, and the leader would resend it immediately.
-            return item._replace(entries=fits) if fits else None
-        return None if self._refuses_commands and type(item) is Offer else item
+            return structs.replace(item, entries=fits) if fits else None
+        return None if self.refuses_commands and type(item) is Offer else item
 
     def _entries_that_fit(self, item: Append, voter_sets: Collection[Collection[NodeId]]) -> list[Entry]:
         writes_stopped = item.src in self._full or self._leaves_no_quorum(voter_sets)
@@ -182,7 +184,7 @@ class DiskSpaceMonitor:
             self._full.add(self._me)
         elif free_bytes >= reserve_bytes + reserve_bytes // 4:
             self._full.discard(self._me)
-        self._refuses_commands = self.is_full and free_bytes < reserve_bytes // 2
+        self.refuses_commands = self.is_full and free_bytes < reserve_bytes // 2
         self._refuses_earlier_terms = self.is_full and free_bytes < reserve_bytes // 4
         self._spare_bytes = max(0, free_bytes - reserve_bytes // 16) // (1 + len(self._peers.connected))
-        self._is_dropping = self._is_dropping and self._refuses_commands
+        self._is_dropping = self._is_dropping and self.refuses_commands

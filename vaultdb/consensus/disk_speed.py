@@ -106,4 +106,5 @@ class DiskSpeedMonitor:
                 self.since_ms = None if is_slow else since_ms
         if not self.is_slow or self.typical_ms >= FAST_MS:
             self._reported_ms = self.typical_ms
-        self._slow_condition.report(self.is_slow, now_ns, sentence=self.description)
+        if self.is_slow != is_slow:
+            self._slow_condition.report(self.is_slow, now_ns, sentence=self.description)

@@ -36,7 +36,6 @@ _SLOW_FRACTION = 1 / 3
 
 Such a delay can cause needless elections.
 """
-_INTERVAL_NS = NS_PER_S
 _VALID_NS = 5 * NS_PER_S
 
 
@@ -80,14 +79,11 @@ class LeaderFitness:
         self._disk_speed = disk_speed
         self._starts = starts
         self._reports: dict[NodeId, FitnessReport] = {}
-        self._next_ns = 0
         self.links = LinkMonitor(name, peers, _SLOW_FRACTION * election_timeout_ms)
         self.unfitness: Unfitness | None = None
 
     def update(self, now_ns: int) -> None:
-        if now_ns < self._next_ns:
-            return
-        self._next_ns = now_ns + _INTERVAL_NS
+        """Sample the links, and report to the leader. Call this once a second."""
         self.links.update(now_ns)
         raft = self._raft
         self.unfitness = self._evaluate() if raft.role is Role.LEADER else None

@@ -98,7 +98,7 @@ class SnapshotSending(Protocol):
     def prepare(self, peer: NodeId) -> bool:
         """Start preparing a snapshot for `peer`. Return False if that is impossible now.
 
-        The result is reported to `Driver.snapshot_created` or `Driver.snapshot_failed`.
+        The result is reported to `Dispatcher.snapshot_created` or `Dispatcher.snapshot_failed`.
         """
         ...
 
@@ -122,7 +122,7 @@ class SnapshotReceiving(Protocol):
     def on_offer(self, offer: Offer, sender: Sender, address: PeerAddress, me: Sender) -> None:
         """Fetch the snapshot that the leader `sender` offers from `address`, identifying this node as `me`.
 
-        `Driver.snapshot_received` is called when the snapshot is complete and durable.
+        `Dispatcher.snapshot_received` is called when the snapshot is complete and durable.
         """
         ...
 
@@ -164,3 +164,5 @@ class DriverInterfaces:
     lease: SharedLease | None = None
     """The shared memory in which the node's lease is published, so that the api can answer reads by itself."""
     write_set: WriteSet = lambda _: None
+    check_process: Callable[[int], None] = lambda _: None
+    """Runs the process's own periodic checks. Housekeeping calls it with the monotonic time."""

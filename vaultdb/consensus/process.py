@@ -13,7 +13,8 @@ import zmq
 
 from vaultdb import limits
 from vaultdb.config import NodeConfig, RaftSettings
-from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.components import RandomIds
+from vaultdb.consensus.driver import Driver
 from vaultdb.consensus.interfaces import DriverInterfaces
 from vaultdb.consensus.log.files import holds_log
 from vaultdb.consensus.log.loop_writer import LoopWriter
@@ -29,6 +30,7 @@ from vaultdb.consensus.snapshots.receiver import SnapshotReceiver
 from vaultdb.consensus.snapshots.sender import SnapshotSender
 from vaultdb.consensus.snapshots.store import free_disk_space
 from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.consensus.timers import Ticker
 from vaultdb.errors import BadRequest, ExitCode, IoFailed
 from vaultdb.kv.write_set import write_set
 from vaultdb.net import listen_address
@@ -39,13 +41,10 @@ from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
 from vaultdb.runtime.disks import free_bytes
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
+from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.lease import SharedLease
-
-_WAITING_POLL_MS = 50
-"""The longest sleep of the event loop while requests are waiting. It bounds how late a timeout is noticed."""
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
@@ -104,13 +103,11 @@ class ConsensusProcess:
         self._writer = LogWriter(log.tail(), node.config.log.segment_bytes)
         self._scrub = LogScrub(node.log_dir, node.config.log.scrub_bytes_per_s)
         self._stall_timeout_ms = node.config.log.stall_timeout_ms
-        self._tick_ns = node.config.raft.tick_ms * NS_PER_MS
-        self._ticks_max = max(1, node.config.raft.election_timeout_min_ms // (3 * node.config.raft.tick_ms))
         self.malformed_total = 0
         keys = load_peer_keys(node)
         self._open_sockets(node, keys)
         self._make_driver(node, keys)
-        self._ticked_ns = monotonic_ns()
+        self._ticker = Ticker(node.config.raft, monotonic_ns())
 
     def _open_sockets(self, node: NodeConfig, keys: PeerKeys | None) -> None:
         """Open the sockets for the other processes of this node, for the peers, and for incoming snapshots.
@@ -170,10 +167,11 @@ class ConsensusProcess:
             keys=keys,
             lease=SharedLease.of(self._supervision.lease_memory),
             write_set=write_set,
+            check_process=self._run_checks,
         )
         self._driver = Driver(node, raft, self._log, interfaces, ids)
-        self._snapshots.set_listener(self._driver)
-        self._snapshot_receiver.set_listener(self._driver)
+        self._snapshots.set_listener(self._driver.dispatcher)
+        self._snapshot_receiver.set_listener(self._driver.dispatcher)
 
     def run(self) -> int:
         tune_garbage_collector()
@@ -191,49 +189,69 @@ class ConsensusProcess:
         return ExitCode.CLEAN
 
     def _run_once(self) -> None:
-        self._supervision.heartbeat()
+        driver = self._driver
         ready = self._waiter.wait(self._poll_timeout_ms())
-        LOOP_TIMER.start("incoming messages")
-        self._peers.authenticate(ready)
-        frames = list(self._peers.receive()) if self._peers.listener in ready else []
+        LOOP_TIMER.start("replication")
+        has_frames, has_local = self._peers.listener in ready, self._local in ready
+        frames = self._peers.receive() if has_frames else []
         # Read the clock after receiving: time that passed before a heartbeat must not count towards its lease promise.
         now_ns = monotonic_ns()
-        self._driver.advance_ticks(self._ticks_passed(now_ns))
+        if ticks := self._ticker.take_ticks(now_ns):
+            driver.advance_ticks(ticks)
+        if len(ready) > has_frames + has_local:
+            self._handle_events(ready)
+        for frame in frames:
+            driver.dispatcher.on_frame(frame, now_ns)
+        if has_local:
+            self._receive_local(now_ns)
+        driver.run_once(now_ns, wall_ms(), boot_ns())
+        LOOP_TIMER.finish()
+
+    def _poll_timeout_ms(self) -> int:
+        """Return how long the loop may sleep: until the core's next timer, or the driver's next wake-up time."""
+        driver = self._driver
+        ticks, is_waiting = driver.parts.raft.ticks_until_due(), driver.housekeeping.is_waiting
+        sleep_ns = min(
+            self._ticker.sleep_ns(ticks, monotonic_ns(), is_waiting=is_waiting), driver.wakes_at_ns - boot_ns()
+        )
+        return -(-sleep_ns // NS_PER_MS) if sleep_ns > 0 else 0
+
+    def _handle_events(self, ready: set[sockets.Socket | int]) -> None:
+        """Handle everything but messages: new and broken connections, and the results of threads."""
+        self._peers.authenticate(ready)
         for monitor in self._peers.monitors.keys() & ready:
             for change in self._peers.connection_changes(monitor):
-                self._driver.on_connection(change.peer, connected=change.connected)
+                self._driver.housekeeping.on_connection(change.peer, connected=change.connected)
         if self._writer.fd in ready:
             self._driver.on_durable(self._writer.completions())
-        elif self._writer.busy_ms(now_ns) > self._stall_timeout_ms:
-            raise IoFailed(
-                f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
-            )
-        self._scrub.check()
-        for frame in frames:
-            self._driver.on_frame(frame, now_ns)
-        if self._local in ready:
-            self._receive_local(now_ns)
         if self._snapshots.fd in ready:
             LOOP_TIMER.enter("sending a snapshot")
             self._snapshots.send_pieces()
         if self._snapshot_receiver.fd in ready:
             LOOP_TIMER.enter("receiving a snapshot")
             self._snapshot_receiver.collect_results()
-        self._snapshots.clean_up(now_ns)
         LOOP_TIMER.enter("replication")
-        self._driver.run_once(now_ns, wall_ms(), boot_ns())
+
+    def _run_checks(self, now_ns: int) -> None:
+        self._supervision.heartbeat()
+        if self._writer.busy_ms(now_ns) > self._stall_timeout_ms:
+            raise IoFailed(
+                f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
+            )
+        self._scrub.check()
+        self._peers.authenticate(set())  # This logs the aborted handshakes.
+        self._snapshots.clean_up(now_ns)
         if self._applied is not None:
-            self._applied.publish_slow_sync(self._driver.slow_sync_ms)
-        LOOP_TIMER.finish()
+            self._applied.publish_slow_sync(self._driver.parts.disk_speed.slow_ms)
 
     def _receive_local(self, now_ns: int) -> None:
         for frames in self._waiter.drain(self._local):
             try:
                 message = ipc.decode(frames[-1])
                 if frames[0] == ipc.API:
-                    self._driver.on_api(message, now_ns)
+                    self._driver.dispatcher.on_api(message, now_ns)
                 else:
-                    self._driver.on_storage(message)
+                    self._driver.dispatcher.on_storage(message)
             except BadRequest as error:
                 self.malformed_total += 1
                 self._logger.warning(
@@ -248,30 +266,6 @@ class ConsensusProcess:
 
     def _send_to_storage(self, message: bytes) -> bool:
         return self._waiter.send(self._local, ipc.STORAGE, message)
-
-    def _poll_timeout_ms(self) -> int:
-        """Return how long the loop may sleep: until the core's next timer, or the driver's next wake-up time."""
-        due_ns = self._ticked_ns + self._driver.ticks_until_due() * self._tick_ns
-        wait_ms = -(-(due_ns - monotonic_ns()) // NS_PER_MS)
-        if (wakes_at_ns := self._driver.wakes_at_ns) is not None:
-            wait_ms = min(wait_ms, -(-(wakes_at_ns - boot_ns()) // NS_PER_MS))
-        is_hurried = self._driver.is_waiting or self._supervision.stopping
-        longest_ms = _WAITING_POLL_MS if is_hurried else HEARTBEAT_INTERVAL_MS
-        # Sleep for at most `_ticks_max`, so that an intended sleep is not mistaken for a stall.
-        return max(0, min(wait_ms, longest_ms, self._ticks_max * self._tick_ns // NS_PER_MS))
-
-    def _ticks_passed(self, now_ns: int) -> int:
-        """Return the number of whole Raft ticks since the last call.
-
-        If this process was stalled, the result is capped at a third of an election timeout. A longer time would start
-        an election although the leader's messages may be waiting in the sockets.
-        """
-        ticks = (now_ns - self._ticked_ns) // self._tick_ns
-        if ticks > self._ticks_max:
-            self._ticked_ns = now_ns
-            return self._ticks_max
-        self._ticked_ns += ticks * self._tick_ns
-        return ticks
 
 
 class DataDisk:

@@ -56,7 +56,7 @@ class LogRetention:
         self._archiver = archiver
         self._floor = 0
         self._next_ns = 0
-        self._is_cutting = False
+        self.is_cutting = False
         self._notes_are_due = False
 
     def on_floor(self, floor: Floor) -> None:
@@ -92,7 +92,7 @@ class LogRetention:
             self._next_ns = now_ns + _INTERVAL_NS
             self._share_positions()
             self._cut()
-        elif self._is_cutting:
+        elif self.is_cutting:
             self._cut()
 
     def _share_positions(self) -> None:
@@ -111,7 +111,7 @@ class LogRetention:
         before = self._log.base_index
         base = self._log.cut(min(self._storage.flushed_index, self._unneeded_index))
         self._raft.compact(base)
-        self._is_cutting = base > before
+        self.is_cutting = base > before
 
     @property
     def _unneeded_index(self) -> int:

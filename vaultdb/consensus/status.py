@@ -1,22 +1,63 @@
-"""Builds the consensus process's parts of /status and /cluster/members."""
+"""Builds the consensus process's part of /status."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from vaultdb.consensus.components import Components
 from vaultdb.consensus.log.wal import WriteAheadLog
-from vaultdb.consensus.peers.roster import Roster, members_document
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.node import RaftNode
-from vaultdb.raft.state import RaftConfig, Role
-
-_PROMOTION_LAG_MAX = RaftConfig(NOBODY).promotion_lag_max
-"""The most entries that a learner may lack to be promoted. This is the Raft core's default, and is not configurable."""
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 
-def raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:
+def consensus_status(parts: Components) -> dict[str, Any]:
+    """Return this process's part of /status."""
+    counters = {
+        "leader_changes_total": parts.leader_changes_total,
+        "entries_proposed_total": parts.router.entries_total,
+        "proposals_refused_total": parts.replies.refused_total,
+        "proposals_resent_total": parts.router.resent_total,
+        "lease_waits_total": parts.raft.lease_lapses,
+        "proposals_waiting": len(parts.router),
+        "reads_waiting": len(parts.reads),
+        "unsent_answers_total": parts.replies.unsent_total,
+        "inadmissible_items_total": parts.admission.dropped_total,
+    }
+    disconnected_ms = {
+        peer: (parts.time.now_ns - since_ns) // NS_PER_MS for peer, since_ns in parts.disconnected_ns.items()
+    }
+    return _raft_status(parts.raft, parts.log, parts.storage) | {
+        "read_lease": {"held": parts.lease.is_held, "holders": parts.raft.lease_holders},
+        "disk_free_bytes": parts.disk_space.free_bytes,
+        "disk_full": parts.disk_space.is_full,
+        "sync": parts.disk_speed.stats(),
+        "admitted": not parts.admission.is_silenced,
+        "notice": parts.admission.notice,
+        "lost_data": parts.admission.has_lost_data,
+        "foreign": parts.admission.foreign(parts.time.now_ns),
+        "address_faults": parts.reachability.faults,
+        "peers": _peers_of(
+            parts.raft,
+            parts.peers.connected,
+            disconnected_ms,
+            lambda peer: parts.fitness.links.stats(peer, parts.time.now_ns),
+        ),
+        "membership": parts.members_document(),
+        "transfers": [*parts.snapshots.transfers(), *parts.snapshot_receiver.transfers()],
+        "snapshot_failure": parts.snapshot_receiver.failure,
+        "log_scrub": parts.scrub(),
+        "archive": parts.archiver.status(),
+        "times": parts.write_latencies.stats(),
+        "loop": LOOP_TIMER.status(),
+        "counters": counters | parts.snapshots.counters() | parts.snapshot_receiver.counters(),
+    }
+
+
+def _raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:
     return {
         "role": raft.role.value,
         "term": raft.term,
@@ -36,7 +77,7 @@ def raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> d
     }
 
 
-def peers_of(
+def _peers_of(
     raft: RaftNode,
     connected: Collection[NodeId],
     disconnected_ms: Mapping[NodeId, int],
@@ -58,24 +99,3 @@ def peers_of(
                 }
             )
     return found
-
-
-def members_of(
-    raft: RaftNode, roster: Roster, connected: Collection[NodeId], full_disks: Collection[NodeId]
-) -> dict[str, Any]:
-    """Return the response for /cluster/members, as this node sees the members."""
-    leads = raft.role is Role.LEADER
-    return members_document(
-        roster,
-        raft.membership,
-        index=raft.membership_index,
-        is_committed=raft.is_membership_committed,
-        leader=None if raft.leader == NOBODY else raft.leader,
-        term=raft.term,
-        progress=raft.progress,
-        me=raft.id,
-        my_match_index=raft.stable_index if leads else None,
-        connected=connected,
-        caught_up_from=raft.last_index - _PROMOTION_LAG_MAX,
-        full_disks=full_disks,
-    )

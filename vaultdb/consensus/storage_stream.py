@@ -12,7 +12,8 @@ from collections.abc import Callable
 from vaultdb import limits, versions
 from vaultdb.consensus.peers import roster as rosters
 from vaultdb.raft import membership
-from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.messages import COMMAND, MEMBERSHIP, Entry
+from vaultdb.raft.quorum import UNLIMITED
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
@@ -30,7 +31,8 @@ class StorageStream:
         self._send = send
         self._window_bytes = window_bytes
         self._instance_id: int | None = None
-        self._next_index = 0
+        self.next_index = UNLIMITED
+        """The first index that has not been sent to storage, or UNLIMITED if storage has not subscribed."""
         self._inflight: deque[tuple[int, int]] = deque()
         """A pair (last log index, size in bytes) for each batch of entries that storage was sent but has not yet
         applied.
@@ -40,13 +42,12 @@ class StorageStream:
         self.flushed_index = 0
 
     @property
-    def next_index(self) -> int | None:
-        """The first index that has not been sent to storage, or None if storage has not subscribed."""
-        return None if self._instance_id is None else self._next_index
+    def is_subscribed(self) -> bool:
+        return self._instance_id is not None
 
     def subscribed(self, instance_id: int, applied_index: int, flushed_index: int) -> None:
         self._instance_id = instance_id
-        self._next_index = applied_index + 1
+        self.next_index = applied_index + 1
         self._inflight.clear()
         self._inflight_bytes = 0
         self.applied_index = applied_index
@@ -54,7 +55,7 @@ class StorageStream:
 
     def reset(self) -> None:
         """Stop sending until storage subscribes again, because a snapshot is replacing its state."""
-        self._instance_id = None
+        self._instance_id, self.next_index = None, UNLIMITED
         self._inflight.clear()
         self._inflight_bytes = 0
 
@@ -64,7 +65,7 @@ class StorageStream:
             return False
         while self._inflight and self._inflight[0][0] <= applied_index:
             self._inflight_bytes -= self._inflight.popleft()[1]
-        self._next_index = max(self._next_index, applied_index + 1)  # it may be ahead of its subscription
+        self.next_index = max(self.next_index, applied_index + 1)  # it may be ahead of its subscription
         self.applied_index = applied_index
         self.flushed_index = flushed_index
         return True
@@ -76,14 +77,14 @@ class StorageStream:
         """
         if self._instance_id is None:
             return
-        while self._next_index <= commit_index and self._inflight_bytes < self._window_bytes:
-            batch = entries(self._next_index, min(limits.APPEND_BYTES_MAX, self._window_bytes - self._inflight_bytes))
-            payloads = [payload_of(entry) for entry in batch]
-            if not self._send(ipc.encode(ipc.Entries(self._instance_id, self._next_index, payloads))):
+        while self.next_index <= commit_index and self._inflight_bytes < self._window_bytes:
+            batch = entries(self.next_index, min(limits.APPEND_BYTES_MAX, self._window_bytes - self._inflight_bytes))
+            payloads = list(map(payload_of, batch))
+            if not self._send(ipc.encode(ipc.Entries(self._instance_id, self.next_index, payloads))):
                 return
             size = sum(map(len, payloads)) + _ENTRY_OVERHEAD_BYTES * len(payloads)
-            self._next_index += len(batch)
-            self._inflight.append((self._next_index - 1, size))
+            self.next_index += len(batch)
+            self._inflight.append((self.next_index - 1, size))
             self._inflight_bytes += size
 
 
@@ -93,9 +94,9 @@ def payload_of(entry: Entry) -> bytes:
     A command is passed on unchanged. A membership entry is reduced to the newer format versions that it enables, if
     any. All other entries give b"".
     """
-    if entry.kind == EntryKind.COMMAND:
+    if entry.kind == COMMAND:
         return entry.payload
-    if entry.kind != EntryKind.MEMBERSHIP:
+    if entry.kind != MEMBERSHIP:
         return b""
     newer = versions.to_dict(rosters.parse(membership.decode(entry.payload).context).versions)
     return pack([newer]) if newer else b""

@@ -58,17 +58,19 @@ class ElectionTimer:
     def ticks_left(self) -> int:
         return max(1, self._timeout - self._elapsed)
 
-    def tick(self) -> bool:
-        """Advance by one tick, and return whether it is time to campaign."""
-        self._elapsed += 1
-        self._silent_ticks += 1
-        self._promised_ticks -= self._promised_ticks > 0
+    def tick(self, ticks: int = 1) -> bool:
+        """Advance by `ticks`, and return whether it is time to campaign."""
+        self._elapsed += ticks
+        self._silent_ticks += ticks
+        if self._promised_ticks:
+            self._promised_ticks = max(0, self._promised_ticks - ticks)
         return self._elapsed >= self._timeout
 
     def reset(self) -> None:
         """Restart the timer with a new random timeout."""
         self._elapsed = 0
-        self._timeout = self._rng.randrange(self._config.election_ticks_min, self._config.election_ticks_max)
+        shortest = self._config.election_ticks_min
+        self._timeout = shortest + int(self._rng.random() * (self._config.election_ticks_max - shortest))
 
     def heard_leader(self) -> None:
         self._silent_ticks = 0

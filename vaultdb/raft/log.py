@@ -15,12 +15,11 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import accumulate
 
 from vaultdb.errors import BrokenInvariant, CorruptData
 from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
-from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.messages import MEMBERSHIP, Entry
 from vaultdb.raft.state import LogReader, RestoredState, Snapshot
 
 
@@ -65,13 +64,17 @@ class RaftLog:
         """(Ready number, last index that it makes durable) for each write in flight."""
         self._memberships = list(restored.memberships)
         """The membership at the base, followed by all later ones, as (index, membership) in ascending order."""
+        self.membership_index, self.membership = self._memberships[-1]
+        """The newest membership in the log, which is in force whether or not it is committed (paper §6)."""
         self._unwritten_snapshot: Snapshot | None = None
+        self.has_unwritten = False
+        """Whether `take_unwritten` would return a snapshot or entries."""
 
     # Reading.
 
     @property
     def durable_commit_index(self) -> int:
-        return min(self.commit_index, self.stable_index)
+        return self.commit_index if self.commit_index < self.stable_index else self.stable_index
 
     @property
     def uncommitted_bytes(self) -> int:
@@ -80,11 +83,13 @@ class RaftLog:
 
     @property
     def memory_bytes(self) -> int:
-        return self._sum_to(self.last_index) - self._sum_before
+        return self._sums[-1] - self._sum_before if self._sums else 0
 
     def term(self, index: int) -> int:
         """Return the term at `index`, which must lie in [base, last]."""
-        if self._start <= index <= self.last_index:
+        if index == self.last_index:
+            return self.last_term
+        if self._start <= index < self.last_index:
             return self._entries[index - self._start].term
         if index == self._start - 1:
             return self._term_before
@@ -113,8 +118,7 @@ class RaftLog:
             return self._read(first, min(last, self._start - 1), bytes_max)
         low = first - self._start
         before = self._sums[low - 1] if low else self._sum_before
-        high = bisect_right(self._sums, before + bytes_max, low, last - self._start + 1)
-        high = max(high, low + 1)
+        high = bisect_right(self._sums, before + bytes_max, low + 1, last - self._start + 1)
         return self._entries[low:high], self._sums[high - 1] - before
 
     def last_at_most(self, term: int, low: int, high: int) -> int:
@@ -124,16 +128,6 @@ class RaftLog:
     def matches(self, index: int, term: int) -> bool:
         """Return whether this log has an entry of `term` at `index`, which must be at least `base_index`."""
         return index <= self.last_index and self.term(index) == term
-
-    # Membership. The newest in the log is in force, committed or not (paper §6).
-
-    @property
-    def membership(self) -> Membership:
-        return self._memberships[-1][1]
-
-    @property
-    def membership_index(self) -> int:
-        return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> Membership:
         """Return the membership in force at `index`, which must be at least `base_index`."""
@@ -149,14 +143,15 @@ class RaftLog:
             raise BrokenInvariant(
                 f"internal error: cannot append entry {entries[0].index} to a log that ends at index {self.last_index}"
             )
-        sums = accumulate([len(entry.payload) for entry in entries], initial=self._sum_to(self.last_index))
-        next(sums)
-        self._sums.extend(sums)
-        self._entries.extend(entries)
-        self._memberships += [
-            (entry.index, membership.decode(entry.payload)) for entry in entries if entry.kind == EntryKind.MEMBERSHIP
-        ]
-        self.last_index, self.last_term = entries[-1].index, entries[-1].term
+        total = self._sums[-1] if self._sums else self._sum_before
+        for entry in entries:
+            if entry.kind == MEMBERSHIP:
+                self.membership_index, self.membership = entry.index, membership.decode(entry.payload)
+                self._memberships.append((entry.index, self.membership))
+            total += len(entry.payload)
+            self._sums.append(total)
+        self._entries += entries
+        self.last_index, self.last_term, self.has_unwritten = entry.index, entry.term, True
 
     def merge(self, entries: Sequence[Entry]) -> None:
         """Merge a leader's `entries` into the log (paper §5.3).
@@ -164,15 +159,14 @@ class RaftLog:
         The entry before them must match this log, and be at or above the commit index. The log is truncated only where
         an entry has a different term than the leader's. Otherwise all existing entries are kept.
         """
-        if not entries:
-            return
-        first = entries[0].index
-        known = min(entries[-1].index, self.last_index) - first + 1
-        if known > 0 and entries[known - 1].term != self.term(first + known - 1):
+        if entries and (first := entries[0].index) <= self.last_index:
             # Equal terms at one index mean equal logs up to it, so binary search finds the first conflict.
-            known = bisect_left(range(known), True, key=lambda n: entries[n].term != self.term(first + n))
-            self._truncate(first + known - 1)
-        self.append(entries[max(known, 0) :])
+            common = min(len(entries), self.last_index - first + 1)
+            known = bisect_left(range(common), True, key=lambda n: entries[n].term != self.term(first + n))
+            if known < common:
+                self._truncate(first + known - 1)
+            entries = entries[known:]
+        self.append(entries)
 
     def commit_to(self, index: int) -> None:
         """Raise the commit index; lower values change nothing."""
@@ -197,20 +191,10 @@ class RaftLog:
         self.base_term = self.last_term = self._term_before = snapshot.term
         self._start = snapshot.index + 1
         self._memberships = [(snapshot.index, snapshot.membership)]
-        self._unwritten_snapshot = snapshot
+        self.membership_index, self.membership = self._memberships[-1]
+        self._unwritten_snapshot, self.has_unwritten = snapshot, True
 
     # Durability.
-
-    @property
-    def has_unwritten(self) -> bool:
-        return self._offered < self.last_index or self._unwritten_snapshot is not None
-
-    def take_snapshot(self) -> Snapshot | None:
-        """Return the snapshot that has not yet been handed to the driver for writing, or None. The driver must write it
-        before any new entries.
-        """
-        snapshot, self._unwritten_snapshot = self._unwritten_snapshot, None
-        return snapshot
 
     @property
     def writes_outstanding(self) -> bool:
@@ -227,10 +211,11 @@ class RaftLog:
         """
         return self._entries[self._offered + 1 - self._start :] if self._offered < self.last_index else []
 
-    def take_unwritten(self) -> list[Entry]:
-        entries = self.unwritten
-        self._offered = self.last_index
-        return entries
+    def take_unwritten(self) -> tuple[Snapshot | None, list[Entry]]:
+        """Hand out the snapshot, if any, and the entries that the driver must write next, in this order."""
+        unwritten = self._unwritten_snapshot, self.unwritten
+        self._unwritten_snapshot, self._offered, self.has_unwritten = None, self.last_index, False
+        return unwritten
 
     def written(self, number: int) -> None:
         """Record that the Ready `number` writes all entries that `take_unwritten` has returned so far."""
@@ -242,10 +227,11 @@ class RaftLog:
         If the log was truncated while a write was in flight, that write counts only for the entries that remain. The
         entries that replaced the others need their own write.
         """
-        if not any(number == write for write, _ in self._writes):
+        writes = self._writes
+        if number not in dict(writes):
             return
-        while self._writes and self._writes[0][0] <= number:
-            self.stable_index = max(self.stable_index, self._writes.popleft()[1])
+        while writes and writes[0][0] <= number:
+            self.stable_index = max(self.stable_index, writes.popleft()[1])
         self._evict()
 
     # Compaction and eviction.
@@ -315,6 +301,7 @@ class RaftLog:
         self._writes = deque((number, min(mark, last)) for number, mark in self._writes)
         while self._memberships[-1][0] > last:
             self._memberships.pop()
+        self.membership_index, self.membership = self._memberships[-1]
 
     def _sum_to(self, index: int) -> int:
         """Return the running total of payload bytes up to `index`. Only differences between two totals are meaningful.

@@ -5,14 +5,15 @@ set (thesis §9.6), a ReadIndex round rides on heartbeats (§6.4). `src` and `ds
 integers. Every message carries its sender's term, except a pre-vote request, which carries the term that the sender
 would campaign in.
 
-All of them are named tuples of integers, booleans and bytes, so a codec packs them as they are: `KINDS` numbers the
-types for the wire and never reuses a number.
+On the wire, a message is an array of its tag and its fields. A tag is never reused.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, get_args
+
+from msgspec import Struct
 
 NodeId = int
 NOBODY: NodeId = -1
@@ -27,11 +28,20 @@ class EntryKind(IntEnum):
     MEMBERSHIP = 2
 
 
-class Entry(NamedTuple):
+COMMAND: Final = EntryKind.COMMAND
+MEMBERSHIP: Final = EntryKind.MEMBERSHIP
+"""The write path uses these names, because looking up a member of an enum is slow in Python 3.11."""
+
+
+class Record(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """An immutable value that is encoded as an array. Decoding checks the number and the types of its fields."""
+
+
+class Entry(Record, frozen=True):
     """One position of the replicated log. `index` starts at 1 and has no gaps; `term` never decreases along it."""
 
     term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
     kind: int
     payload: bytes
 
@@ -40,7 +50,7 @@ NO_ANSWER = -1
 """The value of `Heartbeat.round` in a heartbeat that only announces a commit index, and gets no response."""
 
 
-class VoteRequest(NamedTuple):
+class VoteRequest(Record, frozen=True, tag=0):
     """RequestVote (paper §5.2, §5.4.1), or PreVote (thesis §9.6) if `pre` is set.
 
     `transfer` means that the leader requested this campaign, so voters support it although they hear the leader
@@ -56,7 +66,7 @@ class VoteRequest(NamedTuple):
     transfer: bool
 
 
-class VoteResponse(NamedTuple):
+class VoteResponse(Record, frozen=True, tag=1):
     """Answer to a VoteRequest. For a granted pre-vote, `term` is the term asked for; otherwise the voter's own."""
 
     src: NodeId
@@ -66,7 +76,7 @@ class VoteResponse(NamedTuple):
     pre: bool
 
 
-class Append(NamedTuple):
+class Append(Record, frozen=True, tag=2):
     """AppendEntries (paper §5.3): `entries` follow (`prev_index`, `prev_term`). It has no entries if it only
     probes the log or advances the commit index.
     """
@@ -80,7 +90,7 @@ class Append(NamedTuple):
     entries: list[Entry]
 
 
-class AppendResponse(NamedTuple):
+class AppendResponse(Record, frozen=True, tag=3):
     """The response to an Append or an InstallSnapshot.
 
     If `accepted`, the follower's durable log equals the leader's up to `index`. Otherwise `index` is the refused
@@ -92,12 +102,12 @@ class AppendResponse(NamedTuple):
     dst: NodeId
     term: int
     accepted: bool
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
     hint_index: int
     hint_term: int
 
 
-class Heartbeat(NamedTuple):
+class Heartbeat(Record, frozen=True, tag=4):
     """A leader's heartbeat. `commit` never exceeds the index up to which the follower is known to match.
 
     `round` numbers the heartbeats with which the leader is confirming its leadership for reads (ReadIndex). It is 0 if
@@ -113,7 +123,7 @@ class Heartbeat(NamedTuple):
     lease_from_us: int
 
 
-class HeartbeatResponse(NamedTuple):
+class HeartbeatResponse(Record, frozen=True, tag=5):
     """The response to a Heartbeat. It repeats the heartbeat's number, `round`.
 
     A nonzero `lease_until_us` grants the leader a lease: the follower will not vote for another node for
@@ -128,7 +138,7 @@ class HeartbeatResponse(NamedTuple):
     lease_until_us: int
 
 
-class ReadIndex(NamedTuple):
+class ReadIndex(Record, frozen=True, tag=6):
     """A follower's request for a read index (thesis §6.4). `context` is unique for each attempt of a node."""
 
     src: NodeId
@@ -137,15 +147,15 @@ class ReadIndex(NamedTuple):
     context: int
 
 
-class ReadIndexResponse(NamedTuple):
+class ReadIndexResponse(Record, frozen=True, tag=7):
     src: NodeId
     dst: NodeId
     term: int
     context: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
 
 
-class TimeoutNow(NamedTuple):
+class TimeoutNow(Record, frozen=True, tag=8):
     """Tells the chosen successor to campaign immediately (thesis §3.10).
 
     The receiver does so only if it is in `term` and its log reaches `index`.
@@ -154,10 +164,10 @@ class TimeoutNow(NamedTuple):
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
 
 
-class InstallSnapshot(NamedTuple):
+class InstallSnapshot(Record, frozen=True, tag=9):
     """Makes the follower's log begin after (`index`, `index_term`), with the encoded `membership` in force there.
 
     The snapshot's data is transferred outside the core, and the follower's core gets this message once the data has
@@ -167,12 +177,12 @@ class InstallSnapshot(NamedTuple):
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
     index_term: int
     membership: bytes
 
 
-class LeaseRequest(NamedTuple):
+class LeaseRequest(Record, frozen=True, tag=10):
     """A follower's or learner's request for a read lease (read_leases.py), which accompanies a HeartbeatResponse.
 
     `heartbeat_us` is the heartbeat's `lease_from_us`. `requested_us` is the send time on the requester's clock.
@@ -185,7 +195,7 @@ class LeaseRequest(NamedTuple):
     requested_us: int
 
 
-class LeaseGrant(NamedTuple):
+class LeaseGrant(Record, frozen=True, tag=11):
     """The leader's message that grants a read lease to a follower or learner.
 
     The lease lasts for `duration_us` from the request's `requested_us`, on the receiver's clock. `index` is the
@@ -197,10 +207,10 @@ class LeaseGrant(NamedTuple):
     term: int
     requested_us: int
     duration_us: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
 
 
-class LeaseConfirmation(NamedTuple):
+class LeaseConfirmation(Record, frozen=True, tag=12):
     """Confirms that the holder of a read lease has received the log up to `index`, which may not be durable yet.
 
     An accepted AppendResponse confirms the same.
@@ -209,7 +219,7 @@ class LeaseConfirmation(NamedTuple):
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
 
 
 Message = (
@@ -228,19 +238,4 @@ Message = (
     | LeaseConfirmation
 )
 
-KINDS: tuple[type[Message], ...] = (
-    VoteRequest,
-    VoteResponse,
-    Append,
-    AppendResponse,
-    Heartbeat,
-    HeartbeatResponse,
-    ReadIndex,
-    ReadIndexResponse,
-    TimeoutNow,
-    InstallSnapshot,
-    LeaseRequest,
-    LeaseGrant,
-    LeaseConfirmation,
-)
-"""The message types. The position of each is its number on the wire, so new types may only be appended."""
+KINDS: tuple[type[Message], ...] = get_args(Message)

@@ -15,7 +15,7 @@ from vaultdb.raft import changes as rules
 from vaultdb.raft import membership
 from vaultdb.raft.log import RaftLog
 from vaultdb.raft.membership import Change, Membership
-from vaultdb.raft.messages import NOBODY, Entry, EntryKind, Message, NodeId, ReadIndex
+from vaultdb.raft.messages import COMMAND, NOBODY, Entry, Message, NodeId, ReadIndex
 from vaultdb.raft.progress import Progress
 from vaultdb.raft.protocol import Protocol
 from vaultdb.raft.read_leases import LeaseUpdate
@@ -59,9 +59,9 @@ class RaftNode:
 
     # Events.
 
-    def tick(self) -> None:
-        """Advance the node's time by one tick."""
-        self._protocol.tick()
+    def tick(self, ticks: int = 1) -> None:
+        """Advance the node's time by `ticks`."""
+        self._protocol.tick(ticks)
 
     def ticks_until_due(self) -> int:
         """Return the number of ticks, at least 1, until `tick` can next have an effect.
@@ -126,7 +126,10 @@ class RaftNode:
         """Forget the log entries up to `index`, keeping only the term of the last. Raises BrokenInvariant unless they
         are applied and durable.
         """
+        committed = self._log.commit_index
         self._log.compact(index)
+        if self._protocol.replication is not None and index > committed:
+            self._protocol.replication.has_work = True
 
     def send_snapshot(self, peer: NodeId, index: int) -> None:
         """Report that a snapshot at `index` is ready for `peer`. The index must be applied, and at or above the log's
@@ -178,13 +181,14 @@ class RaftNode:
         and has promised to append the payloads, so their size is not checked again.
         """
         protocol, log = self._protocol, self._log
-        self._leading()
+        replication = self._leading()
         self._refuse_while_transferring()
         if not is_admitted and not self.has_room(sum(map(len, payloads))):
             limit_mib = self._config.uncommitted_bytes_max / 2**20
             raise Busy(f"too many writes are waiting to be committed (the limit is {limit_mib:g} MiB); try again later")
         first, term = log.last_index + 1, protocol.term
-        log.append([Entry(term, first + n, EntryKind.COMMAND, payload) for n, payload in enumerate(payloads)])
+        log.append([Entry(term, first + n, COMMAND, payload) for n, payload in enumerate(payloads)])
+        replication.has_work = True
         return term, first
 
     def propose_membership(
@@ -258,13 +262,16 @@ class RaftNode:
             protocol.forwarded_reads.add(context, protocol.ticks)
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
 
-    def want_lease(self, is_wanted: bool, *, confirm_on_receipt: bool = True) -> None:
+    def want_lease(self, is_wanted: bool, *, as_follower: bool = True, confirm_on_receipt: bool = True) -> None:
         """Set whether this node is serving linearizable reads, and should therefore obtain and renew a lease.
+
+        Without `as_follower`, it does so only while it leads.
 
         With `confirm_on_receipt`, a follower or learner that holds a lease confirms entries to the leader as soon as
         they arrive. Otherwise it confirms them only once they are durable, so that every commit waits for its disk.
         """
         self._protocol.wants_lease, self._protocol.confirms_on_receipt = is_wanted, confirm_on_receipt
+        self._protocol.wants_read_lease = is_wanted and as_follower
 
     def take_lease(self) -> LeaseUpdate:
         """Return the state of the lease under which this node may serve reads by itself, whether as the leader or as
@@ -294,16 +301,15 @@ class RaftNode:
     # Output.
 
     def has_ready(self) -> bool:
-        """Return whether `ready` would return any work. This is cheap and changes nothing."""
+        """Return whether `ready` may return any work. This is cheap and changes nothing."""
         protocol, log = self._protocol, self._log
         return bool(
             protocol.outbox
             or protocol.outbox_after_sync
             or protocol.read_states
             or log.has_unwritten
-            or log.durable_commit_index > self._given_commit
-            or (protocol.term, protocol.vote) != self._given_vote
-            or (protocol.role, protocol.leader, protocol.term) != self._given_soft
+            or (log.commit_index > self._given_commit and log.stable_index > self._given_commit)
+            or protocol.has_new_state
             or protocol.has_work
         )
 
@@ -317,48 +323,40 @@ class RaftNode:
         protocol, log = self._protocol, self._log
         protocol.flush()
         self._number += 1
-        snapshot, entries = log.take_snapshot(), log.take_unwritten()
-        vote = (protocol.term, protocol.vote)
-        if protocol.replication is not None and (log.is_in_flight(self._vote_number) or vote != self._given_vote):
-            # A sole voter wins before its vote is durable. Its messages as leader must wait until then: after a crash,
-            # it could lead the same term again with different entries.
-            protocol.outbox_after_sync[:0], protocol.outbox = protocol.outbox, []
+        ready = Ready(self._number)
+        ready.messages_now, protocol.outbox = protocol.outbox, []
+        ready.messages_after_sync, protocol.outbox_after_sync = protocol.outbox_after_sync, []
+        ready.commit_index = self._given_commit = max(log.durable_commit_index, self._given_commit)
+        if protocol.read_states:
+            ready.read_states, protocol.read_states = protocol.read_states, []
+        if protocol.has_new_state:
+            self._report_state(ready)
+        if (replication := protocol.replication) is not None:
+            ready.snapshots_wanted, replication.snapshots_wanted = replication.snapshots_wanted, []
+            if self._vote_number == self._number or log.is_in_flight(self._vote_number):
+                # A sole voter wins before its vote is durable. Its messages as leader must wait until then: after a
+                # crash, it could lead the same term again with different entries.
+                ready.messages_after_sync[:0], ready.messages_now = ready.messages_now, []
         # An acknowledgement of entries from an earlier Ready must wait for that Ready's write, even if this one has no
         # entries.
-        must_sync = (
-            bool(entries)
-            or snapshot is not None
-            or vote != self._given_vote
-            or bool(protocol.outbox_after_sync and log.writes_outstanding)
-        )
-        if must_sync:
+        if (
+            log.has_unwritten
+            or self._vote_number == self._number
+            or (ready.messages_after_sync and log.writes_outstanding)
+        ):
+            ready.snapshot, ready.entries = log.take_unwritten()
+            ready.hard_state, ready.must_sync = HardState(protocol.term, protocol.vote, log.commit_index), True
             log.written(self._number)
-        if vote != self._given_vote:
-            self._vote_number = self._number
-        soft_state = protocol.soft_state
-        ready = Ready(
-            number=self._number,
-            hard_state=HardState(protocol.term, protocol.vote, log.commit_index) if must_sync else None,
-            entries=entries,
-            snapshot=snapshot,
-            must_sync=must_sync,
-            messages_now=protocol.outbox,
-            messages_after_sync=protocol.outbox_after_sync,
-            commit_index=max(log.durable_commit_index, self._given_commit),
-            read_states=protocol.read_states,
-            snapshots_wanted=self._take_snapshots_wanted(),
-            soft_state=soft_state if soft_state != self._given_soft else None,
-        )
-        protocol.outbox, protocol.outbox_after_sync, protocol.read_states = [], [], []
-        self._given_vote, self._given_commit, self._given_soft = vote, ready.commit_index, soft_state
         return ready
 
-    def _take_snapshots_wanted(self) -> list[NodeId]:
-        replication = self._protocol.replication
-        if replication is None or not replication.snapshots_wanted:
-            return []
-        wanted, replication.snapshots_wanted = replication.snapshots_wanted, []
-        return wanted
+    def _report_state(self, ready: Ready) -> None:
+        """Put a new role, leader or term into `ready`, and note whether it must make a new term or vote durable."""
+        protocol = self._protocol
+        protocol.has_new_state = False
+        if (vote := (protocol.term, protocol.vote)) != self._given_vote:
+            self._given_vote, self._vote_number = vote, ready.number
+        if protocol.soft_state != self._given_soft:
+            ready.soft_state = self._given_soft = protocol.soft_state
 
     # Status.
 

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
+from typing import Final
 
 
 class ProgressState(Enum):
@@ -36,6 +37,11 @@ class ProgressState(Enum):
     """The peer's log matches, so appends are pipelined within the window."""
     SNAPSHOT = "snapshot"
     """The peer needs entries that the log no longer has, so none are sent until it has installed a snapshot."""
+
+
+PROBE: Final = ProgressState.PROBE
+REPLICATE: Final = ProgressState.REPLICATE
+SNAPSHOT: Final = ProgressState.SNAPSHOT
 
 
 class Progress:
@@ -71,7 +77,7 @@ class Progress:
     )
 
     def __init__(self, next_index: int) -> None:
-        self.state = ProgressState.PROBE
+        self.state = PROBE
         self.match_index = 0
         self.next_index = next_index
         self.inflight_bytes = 0
@@ -102,7 +108,7 @@ class Progress:
         """Switch to PROBE and resend from the entry after the match index, because the appends in flight may be
         lost.
         """
-        self.state = ProgressState.PROBE
+        self.state = PROBE
         self.next_index = self.match_index + 1
         self.probe_sent = self.must_probe = False
         self.pending_snapshot = 0
@@ -111,11 +117,11 @@ class Progress:
 
     def become_replicate(self) -> None:
         self.become_probe()
-        self.state = ProgressState.REPLICATE
+        self.state = REPLICATE
 
     def become_snapshot(self) -> None:
         self.become_probe()
-        self.state = ProgressState.SNAPSHOT
+        self.state = SNAPSHOT
 
     def sent(self, last_index: int, size_bytes: int) -> None:
         """Record that an append which ends at `last_index` was sent in REPLICATE."""
@@ -132,20 +138,20 @@ class Progress:
         moved = index > self.match_index
         if moved:
             self.match_index = index
-            self.next_index = max(self.next_index, index + 1)
-        if self.state is ProgressState.PROBE:
-            if index == self.match_index:
+            if index >= self.next_index:
+                self.next_index = index + 1
+        if self.state is not REPLICATE:
+            matches = index == self.match_index if self.state is PROBE else self.match_index >= base_index
+            if matches:
                 self.become_replicate()
-        elif self.state is ProgressState.SNAPSHOT and self.match_index >= base_index:
-            self.become_replicate()
         while self._inflight and self._inflight[0][0] <= index:
             self.inflight_bytes -= self._inflight.popleft()[1]
         return moved
 
     def is_stale_refusal(self, index: int) -> bool:
         """Return whether the peer's refusal of the append after `index` is outdated, and should be ignored."""
-        if self.state is ProgressState.SNAPSHOT:
+        if self.state is SNAPSHOT:
             return True
-        if self.state is ProgressState.REPLICATE:
+        if self.state is REPLICATE:
             return index <= self.match_index
         return index != self.next_index - 1

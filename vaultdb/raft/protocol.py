@@ -70,6 +70,9 @@ class Protocol:
         self.log = log
         self.term, self.vote = hard_state.term, hard_state.vote
         self.role = Role.FOLLOWER
+        self._handlers = HANDLERS[self.role]
+        self.has_new_state = True
+        """Whether the term, the vote, the role or the leader may have changed since the last Ready."""
         self.leader: NodeId = NOBODY
         may_have_promised = (config.bound_at_start or config.lease_us > 0) and log.stable_index > 0
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
@@ -90,7 +93,7 @@ class Protocol:
         self._heartbeat_waits = False
         self.forwarded_reads = ForwardedReads(config.election_ticks_max)
         self.held = HeldLease()
-        self.wants_lease = self.confirms_on_receipt = False
+        self.wants_lease = self.wants_read_lease = self.confirms_on_receipt = False
         self.lease_lapses = 0
         self._lease_index: int | None = None
         """The log index that `take_lease` last returned, or None if this node had no lease at that call or has changed
@@ -114,12 +117,16 @@ class Protocol:
 
     # Time.
 
-    def tick(self) -> None:
-        self.ticks += 1
-        if self.replication is not None:
-            self._tick_leader(self.replication)
-        elif self.timer.tick():
-            self._start_election()
+    def tick(self, ticks: int) -> None:
+        """Advance the time from each timer that is due to the next."""
+        while ticks > 0:
+            passed = 1 if ticks == 1 else min(ticks, self.ticks_until_due())
+            ticks -= passed
+            self.ticks += passed
+            if self.replication is not None:
+                self._tick_leader(self.replication, passed)
+            elif self.timer.tick(passed):
+                self._start_election()
 
     def ticks_until_due(self) -> int:
         if self.replication is None:
@@ -145,10 +152,10 @@ class Protocol:
             self._become(Role.FOLLOWER, NOBODY)
             self.timer.reset()
 
-    def _tick_leader(self, replication: Replication) -> None:
-        replication.tick()
+    def _tick_leader(self, replication: Replication, ticks: int) -> None:
+        replication.tick(ticks)
         if self.transfer is not None and not replication.grants.open:
-            self.transfer.ticks_left -= 1
+            self.transfer.ticks_left -= ticks
             if self.transfer.ticks_left <= 0:
                 self.transfer = None
         if replication.is_check_due:
@@ -164,16 +171,16 @@ class Protocol:
 
     @property
     def has_work(self) -> bool:
-        """Whether `flush` would produce anything."""
-        if self.replication is None or self.rounds is None:
-            return self.wants_lease and (self._owes_lease_request or self._owes_confirmation)
+        """Whether `flush` may produce anything."""
+        replication, rounds = self.replication, self.rounds
+        if replication is None or rounds is None:
+            return self.wants_read_lease and (self._owes_lease_request or self._owes_confirmation)
         return (
-            self._heartbeat_waits
-            or (self.replication.grants.has_work and self.now_us > 0)
-            or self.replication.has_work
-            or bool(self.replication.snapshots_wanted)
-            or self._membership_is_due
-            or (self.replication.has_term_commit and self._can_answer_reads(self.rounds))
+            replication.has_work
+            or self._heartbeat_waits
+            or (replication.grants.has_work and self.now_us > 0)
+            or (replication.is_unsettled and self._membership_is_due)
+            or (rounds.has_reads and replication.has_term_commit and self._can_answer_reads(rounds))
         )
 
     def flush(self) -> None:
@@ -182,17 +189,17 @@ class Protocol:
         Then take the next step of a membership change that has been committed.
         """
         if self.replication is None or self.rounds is None:
-            if self.wants_lease:
+            if self.wants_read_lease:
                 self._flush_holder()
             return
-        if self.replication.has_term_commit:
+        if self.rounds.has_reads and self.replication.has_term_commit:
             self._serve_reads(self.rounds)
         if self._heartbeat_waits:
             self._send_heartbeats()
-        if self._membership_is_due:
+        if self.replication.is_unsettled and self._membership_is_due:
             self._follow_up_membership(self.replication)
-        else:
-            self.outbox += self.replication.appends()
+        elif self.replication.has_work:
+            self.replication.send_appends(self.outbox)
         if self.replication is not None and self.replication.grants.has_work and self.now_us:
             self._grant_leases(self.replication)
 
@@ -211,7 +218,7 @@ class Protocol:
         replication = self.replication
         if replication is None or self.transfer is not None or self.has_handed_over or not replication.has_term_commit:
             return 0
-        return replication.promised_us()
+        return replication.promised_us
 
     def enqueue_read(self, origin: NodeId, context: int) -> None:
         """Queue the read `context` of the node `origin` on the leader, or raise Busy.
@@ -269,16 +276,20 @@ class Protocol:
         """Return the state of the lease under which this node may serve reads by itself, with the log entries that are
         new since the last call.
         """
-        log, replication, held = self.log, self.replication, self.held
+        replication = self.replication
         if replication is None:
-            until_us, index, known = held.until_us, held.index, held.received
+            until_us = self.held.until_us
         else:
-            index = known = log.commit_index
             # The lease of a sole voter is unlimited.
             until_us = min(self.lease_until_us, self.now_us + self.config.lease_us) if replication.is_leasing else 0
         if until_us <= self.now_us:
             self._lease_index = None
             return NO_LEASE
+        log = self.log
+        if replication is None:
+            index, known = self.held.index, self.held.received
+        else:
+            index = known = log.commit_index
         previous, self._lease_index = self._lease_index, index
         if previous == index:
             return LeaseUpdate(until_us, index, ())
@@ -296,6 +307,7 @@ class Protocol:
         """
         until_us = 0 if replication.is_unsettled else self.lease_until_us
         self.outbox += replication.grants.grant(self.now_us, until_us, replication.progress)
+        replication.send_appends(self.outbox)  # A new holder may lack the commit index.
 
     @property
     def _owes_lease_request(self) -> bool:
@@ -323,9 +335,9 @@ class Protocol:
 
     @property
     def _membership_is_due(self) -> bool:
-        """Whether the newest membership is committed, but the leader has yet to act on it (`_follow_up_membership`)."""
+        """Whether the leader can act on an unsettled membership now (`_follow_up_membership`)."""
         log, replication = self.log, self.replication
-        if replication is None or not replication.is_unsettled or log.membership_index > log.commit_index:
+        if replication is None or log.membership_index > log.commit_index:
             return False
         return replication.has_term_commit and (self.transfer is None or not log.membership.auto_leave)
 
@@ -337,10 +349,10 @@ class Protocol:
         """
         if self.membership.auto_leave:
             self.append_membership(membership.leave_joint(self.membership))
-            self.outbox += replication.appends()
+            replication.send_appends(self.outbox)
             return
         replication.broadcast_commit()
-        self.outbox += replication.appends()
+        replication.send_appends(self.outbox)
         replication.settle()
         if not self.membership.is_voter(self.id):
             successor = replication.best_voter()
@@ -383,6 +395,7 @@ class Protocol:
         if self.replication is not None and self.replication.grants.open:
             self.timer.promise()
         self.role, self.leader = role, leader
+        self._handlers, self.has_new_state = HANDLERS[role], True
         self.held, self._lease_index = HeldLease(), None
         self.ballot = self.replication = self.rounds = self.transfer = None
         self.has_handed_over = self._heartbeat_waits = False
@@ -438,7 +451,7 @@ class Protocol:
         if message.term < self.term:
             self._answer_stale(message)
         elif message.term == self.term or self._admits_higher_term(message):
-            handler = HANDLERS[self.role].get(type(message))
+            handler = self._handlers.get(type(message))
             if handler is not None:
                 handler(self, message)
 
@@ -482,10 +495,10 @@ class Protocol:
         """Accept `leader` as the leader of this term, after a message from it (paper §5.2: a candidate returns to
         follower).
         """
-        if self.leader not in (NOBODY, leader):
-            raise BrokenInvariant(f"internal error: term {self.term} has two leaders, nodes {self.leader} and {leader}")
         if self.leader == NOBODY:
             self._become_follower(self.term, leader)
+        elif self.leader != leader:
+            raise BrokenInvariant(f"internal error: term {self.term} has two leaders, nodes {self.leader} and {leader}")
         self.timer.heard_leader()
 
     def on_vote_request(self, request: VoteRequest) -> None:
@@ -504,7 +517,7 @@ class Protocol:
         elif request.pre:
             self.outbox.append(VoteResponse(self.id, request.src, request.term, granted=True, pre=True))
         else:
-            self.vote = request.src
+            self.vote, self.has_new_state = request.src, True
             self.timer.reset()
             self.outbox_after_sync.append(VoteResponse(self.id, request.src, self.term, granted=True, pre=False))
 
@@ -557,14 +570,16 @@ class Protocol:
         if self.replication is not None:
             if response.accepted:
                 self.replication.accepted(response)
-                self._continue_transfer()
+                if self.transfer is not None:
+                    self._continue_transfer()
             else:
                 self.replication.refused(response)
 
     def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
         if self.replication is not None and self.rounds is not None:
             self.replication.heartbeat_answered(response.src, response.lease_until_us)
-            self._answer_reads(*self.rounds.confirm(response.src, response.round, self.membership.voter_sets))
+            if response.round:
+                self._answer_reads(*self.rounds.confirm(response.src, response.round, self.membership.voter_sets))
             self.replication.grants.promised()
 
     def on_lease_request(self, request: LeaseRequest) -> None:

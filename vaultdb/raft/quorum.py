@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum
+from itertools import repeat
 
 from vaultdb.raft.messages import NodeId
 
@@ -47,7 +48,7 @@ def committed_index(voters: Collection[NodeId], reached: Mapping[NodeId, int]) -
     """
     if not voters:
         return UNLIMITED
-    return sorted([reached.get(voter, 0) for voter in voters], reverse=True)[majority(len(voters)) - 1]
+    return sorted(map(reached.get, voters, repeat(0)))[-majority(len(voters))]
 
 
 def vote_result(voters: Collection[NodeId], granted: Collection[NodeId], refused: Collection[NodeId]) -> VoteResult:
@@ -66,7 +67,7 @@ def joint_committed_index(voter_sets: Iterable[Collection[NodeId]], reached: Map
     """Return the highest value, such as a log index, that a majority of every set of voters has reached. `reached`
     holds each voter's value.
     """
-    return min(committed_index(voters, reached) for voters in voter_sets)
+    return min(map(committed_index, voter_sets, repeat(reached)))
 
 
 def joint_vote_result(
@@ -83,4 +84,4 @@ def joint_vote_result(
 
 def has_quorum(voter_sets: Iterable[Collection[NodeId]], present: Collection[NodeId]) -> bool:
     """Whether `present` holds a majority of every set."""
-    return all(sum(voter in present for voter in voters) >= majority(len(voters)) for voters in voter_sets if voters)
+    return all(len({*voters}.intersection(present)) >= majority(len(voters)) for voters in voter_sets if voters)

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import NamedTuple
 
 from vaultdb.raft.log import RaftLog
@@ -73,6 +74,9 @@ class GrantRecord:
     barred_until_us: int = 0
 
 
+_CONFIRMED, _UNTIL_US = attrgetter("confirmed"), attrgetter("until_us")
+
+
 class LeaseGrants:
     """Grants read leases during one term of a leader, and limits the commit index while they last."""
 
@@ -87,17 +91,14 @@ class LeaseGrants:
         """
         self.open: dict[NodeId, GrantRecord] = {}
         """The peers whose read leases have not ended yet."""
+        self.next_end_us = 0
+        """The time at which the next read lease ends, or 0 if no peer holds a lease."""
         self.has_work = False
 
     @property
     def commit_limit(self) -> int:
         """The highest log index that all holders of read leases have confirmed. No later entry may be committed."""
-        return min([record.confirmed for record in self.open.values()], default=UNLIMITED)
-
-    @property
-    def next_end_us(self) -> int:
-        """The time at which the next read lease ends, or 0 if no peer holds a lease."""
-        return min([record.until_us for record in self.open.values()], default=0)
+        return min(map(_CONFIRMED, self.open.values()), default=UNLIMITED)
 
     def requested(self, request: LeaseRequest) -> None:
         self._requests[request.src] = request
@@ -135,6 +136,7 @@ class LeaseGrants:
             del self._requests[peer]
             if now_us < until_us and self._is_eligible(peer, record, progress.get(peer), now_us):
                 grants.append(self._open(request, record, now_us, until_us))
+        self.next_end_us = min(map(_UNTIL_US, self.open.values()), default=0)
         return grants
 
     def expire(self, now_us: int, quorum_index: int) -> int:
@@ -150,6 +152,7 @@ class LeaseGrants:
                     lapses += 1
                     record.required = self._log.last_index
                     record.barred_until_us = now_us + BACKOFF_LEASES * self._config.lease_us
+        self.next_end_us = min(map(_UNTIL_US, self.open.values()), default=0)
         return lapses
 
     def _is_eligible(self, peer: NodeId, record: GrantRecord, progress: Progress | None, now_us: int) -> bool:

@@ -38,6 +38,8 @@ class ReadRounds:
         self._number = 0
         self._index = 0
         self._lease_heartbeats = 0
+        self.has_reads = False
+        """Whether any read is waiting for a round, or for the end of the running round."""
 
     @property
     def is_waiting(self) -> bool:
@@ -62,6 +64,7 @@ class ReadRounds:
                 f"too many reads are waiting for the leader (the limit is {limits.READS_WAITING_MAX}); try again later"
             )
         self._waiting.append((origin, context))
+        self.has_reads = True
         self.keep_lease()
 
     def keep_lease(self) -> None:
@@ -83,6 +86,7 @@ class ReadRounds:
     def take_waiting(self) -> Sequence[PendingRead]:
         """Remove and return the waiting reads, to answer them from the lease."""
         waiting, self._waiting = self._waiting, []
+        self.has_reads = bool(self._running)
         return waiting
 
     def start(self, commit_index: int) -> None:
@@ -108,6 +112,7 @@ class ReadRounds:
         if not has_quorum(voter_sets, self._confirmed_by):
             return 0, ()
         confirmed, self._running = self._running, []
+        self.has_reads = bool(self._waiting)
         return self._index, confirmed
 
     def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:

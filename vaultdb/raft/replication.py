@@ -15,9 +15,10 @@ from vaultdb.raft.messages import (
     EntryKind,
     Heartbeat,
     InstallSnapshot,
+    Message,
     NodeId,
 )
-from vaultdb.raft.progress import Progress, ProgressState
+from vaultdb.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from vaultdb.raft.quorum import UNLIMITED, has_quorum, joint_committed_index
 from vaultdb.raft.read_leases import LeaseGrants
 from vaultdb.raft.state import RaftConfig
@@ -32,6 +33,9 @@ REPEATED_BYTES_MAX = 4 * limits.KIB
 
 Otherwise it is resent empty, which costs an extra round trip.
 """
+
+_Batches = dict[int, tuple[list[Entry], int]]
+"""The entries of appends and their sizes, by first index, so that peers at the same position share one list."""
 
 
 class Replication:
@@ -65,8 +69,13 @@ class Replication:
         self.quorum_index = 0
         """The highest index of this term that a quorum holds durably. Holders of read leases may delay its commit."""
         self.snapshots_wanted: list[NodeId] = []
+        self._lease_heartbeat_ticks = config.lease_heartbeat_ticks
         self._commit_due = 0
         """The commit index that all peers must be sent without waiting for further entries."""
+        self.has_work = True
+        """Whether `send_appends` must be called. Every event that may allow a message to a peer sets this."""
+        self.promised_us = 0
+        """The time until which a quorum has promised to support no other leader, or 0 if none has."""
         self.membership_changed()
         log.append([Entry(term, self.first_index, EntryKind.NOOP, b"")])
 
@@ -83,6 +92,8 @@ class Replication:
         for node in self._members:
             if node != self._config.id and node not in before:
                 self.progress[node] = Progress(self._log.last_index + 1)
+        self._count_promises()
+        self.has_work = True
         self.is_unsettled = True
         """Whether the leader must still act once the newest membership is committed, for example to forget removed
         nodes.
@@ -126,14 +137,14 @@ class Replication:
         heartbeat = self._heartbeat_ticks - self._heartbeat_elapsed
         return max(1, min(heartbeat, self._config.election_ticks_min - self._check_elapsed))
 
-    def tick(self) -> None:
-        self._heartbeat_elapsed += 1
-        self._quiet_elapsed += 1
-        self._check_elapsed += 1
+    def tick(self, ticks: int) -> None:
+        self._heartbeat_elapsed += ticks
+        self._quiet_elapsed += ticks
+        self._check_elapsed += ticks
 
     @property
     def _heartbeat_ticks(self) -> int:
-        return self._config.lease_heartbeat_ticks if self.is_leasing else self._config.heartbeat_ticks
+        return self._lease_heartbeat_ticks if self.is_leasing else self._config.heartbeat_ticks
 
     @property
     def is_heartbeat_due(self) -> bool:
@@ -163,17 +174,12 @@ class Replication:
         for progress in self.progress.values():
             progress.checked()
 
-    def promised_us(self) -> int:
-        """Return the time until which a quorum has promised to support no other leader, or 0 if none has."""
+    def _count_promises(self) -> None:
         promised = {peer: progress.lease_until_us for peer, progress in self.progress.items()}
         promised[self._config.id] = UNLIMITED
-        return joint_committed_index(self._voter_sets, promised)
+        self.promised_us = joint_committed_index(self._voter_sets, promised)
 
     # Sending.
-
-    @property
-    def has_work(self) -> bool:
-        return any(self._has_message_for(peer, progress) for peer, progress in self.progress.items())
 
     def heartbeats(self, read_round: int, lease_from_us: int) -> list[Heartbeat]:
         """Return a heartbeat for each peer. The commit index in it is capped at the peer's match index, because the
@@ -185,20 +191,60 @@ class Replication:
             for peer, progress in self.progress.items()
         ]
 
-    def appends(self) -> list[Append | Heartbeat]:
-        """Return all appends and commit announcements that flow control allows now.
-
-        Peers at the same position share one list of entries.
-        """
-        messages: list[Append | Heartbeat] = []
-        batches: dict[int, tuple[list[Entry], int]] = {}
+    def send_appends(self, outbox: list[Message]) -> None:
+        """Add all appends and commit announcements that flow control allows now to `outbox`."""
+        self.has_work = False
+        last, commit = self._log.last_index, self._log.commit_index
+        batches: _Batches = {}
         for peer, progress in self.progress.items():
-            while self._has_message_for(peer, progress):
-                if self._lacks_commit_only(progress):
-                    messages.append(self._commit_notice(peer, progress))
-                else:
-                    messages.append(self._next_append(peer, progress, batches))
-        return messages
+            if progress.state is REPLICATE and (progress.next_index <= last or progress.must_probe):
+                self._replicate(peer, progress, batches, outbox)
+            if progress.state is not REPLICATE:
+                if not progress.probe_sent and (progress.state is PROBE or progress.pending_snapshot):
+                    outbox.append(self._probe(peer, progress, batches))
+            elif progress.commit_sent < commit and progress.next_index > last and self._awaits_commit(peer, progress):
+                outbox.append(self._commit_notice(peer, progress))
+
+    def _replicate(self, peer: NodeId, progress: Progress, batches: _Batches, outbox: list[Message]) -> None:
+        """Send entries to a peer whose log matches, until it has been sent all of them or its window is full."""
+        log, config = self._log, self._config
+        while progress.must_probe or (
+            progress.next_index <= log.last_index
+            and progress.inflight_bytes < config.inflight_bytes_max
+            and progress.inflight_appends < config.inflight_appends_max
+        ):
+            first = progress.next_index
+            if first <= log.base_index:
+                progress.become_probe()
+                return
+            if progress.must_probe:
+                progress.must_probe = False
+                outbox.append(self._append(peer, progress, []))
+            else:
+                entries, size_bytes = batches.get(first) or self._read_batch(first, batches)
+                outbox.append(self._append(peer, progress, entries))
+                progress.sent(entries[-1].index, size_bytes)
+
+    def _probe(self, peer: NodeId, progress: Progress, batches: _Batches) -> Append:
+        """Return the one append that a peer gets until it answers, because its log is not known to match."""
+        first, is_repeated = progress.next_index, progress.must_probe
+        progress.probe_sent, progress.must_probe = True, False
+        if progress.state is SNAPSHOT or first <= self._log.base_index:
+            # The entries that the peer needs have been cut off. It may have them anyway, or have installed a snapshot.
+            progress.next_index = self._log.base_index + 1
+            return self._append(peer, progress, [])
+        entries, size_bytes = batches.get(first) or self._read_batch(first, batches)
+        return self._append(peer, progress, [] if is_repeated and size_bytes > REPEATED_BYTES_MAX else entries)
+
+    def _read_batch(self, first: int, batches: _Batches) -> tuple[list[Entry], int]:
+        batch = batches[first] = self._log.slice(first, self._log.last_index, self._config.append_bytes_max)
+        return batch
+
+    def _append(self, peer: NodeId, progress: Progress, entries: list[Entry]) -> Append:
+        previous, commit = progress.next_index - 1, self._log.commit_index
+        previous_term = self._term if previous >= self.first_index else self._log.term(previous)
+        progress.commit_sent = commit if commit <= previous else min(commit, previous + len(entries))
+        return Append(self._config.id, peer, self._term, previous, previous_term, commit, entries)
 
     # Announcing commits.
 
@@ -206,105 +252,48 @@ class Replication:
     def owes_commit(self) -> bool:
         """Whether a peer in REPLICATE lacks the commit index, and has no further entries coming that would carry it."""
         commit, last = self._log.commit_index, self._log.last_index
-        return any(
-            progress.commit_sent < commit and progress.next_index > last and progress.state is ProgressState.REPLICATE
-            for progress in self.progress.values()
-        )
+        for progress in self.progress.values():
+            if progress.commit_sent < commit and progress.next_index > last and progress.state is REPLICATE:
+                return True
+        return False
 
     def broadcast_commit(self) -> None:
-        self._commit_due = self._log.commit_index
+        self._commit_due, self.has_work = self._log.commit_index, True
 
     def await_commit(self, peer: NodeId) -> None:
         progress = self.progress.get(peer)
         if progress is not None:
-            progress.commit_awaited = self._log.last_index
+            progress.commit_awaited, self.has_work = self._log.last_index, True
 
-    def _needs_commit_notice(self, peer: NodeId, progress: Progress) -> bool:
+    def _awaits_commit(self, peer: NodeId, progress: Progress) -> bool:
         """Return whether the peer must be sent the commit index now, rather than with the next entries or heartbeat.
 
         A holder of a read lease always must, because its reads may be waiting for the entries that it has confirmed.
         """
         known = progress.commit_sent
-        return known < self._log.commit_index and (
+        return (
             self._config.hurries_commits
             or known < progress.commit_awaited
             or known < self._commit_due
             or peer in self.grants.open
         )
 
-    def _lacks_commit_only(self, progress: Progress) -> bool:
-        """Return whether the peer lacks only the commit index, so that a heartbeat is enough to update it.
+    def _commit_notice(self, peer: NodeId, progress: Progress) -> Append | Heartbeat:
+        """Return the message for a peer that lacks only the commit index.
 
-        That requires that the peer was sent the whole log, and that an entry of this term is committed.
+        A heartbeat needs no response, but is enough only once an entry of this term is committed.
         """
-        return (
-            progress.state is ProgressState.REPLICATE
-            and not progress.must_probe
-            and progress.next_index > self._log.last_index
-            and self.has_term_commit
-        )
-
-    def _commit_notice(self, peer: NodeId, progress: Progress) -> Heartbeat:
+        if not self.has_term_commit:
+            return self._append(peer, progress, [])
         progress.commit_sent = self._log.commit_index
-        return Heartbeat(self._config.id, peer, self._term, self._log.commit_index, NO_ANSWER, 0)
-
-    def _has_message_for(self, peer: NodeId, progress: Progress) -> bool:
-        if progress.state is ProgressState.REPLICATE:
-            if progress.must_probe:
-                return True
-            if progress.next_index <= self._log.last_index:
-                return self._window_open(progress)
-            return self._needs_commit_notice(peer, progress)
-        if progress.state is ProgressState.PROBE:
-            return not progress.probe_sent
-        return progress.pending_snapshot > 0 and not progress.probe_sent
-
-    def _window_open(self, progress: Progress) -> bool:
-        return (
-            progress.inflight_bytes < self._config.inflight_bytes_max
-            and progress.inflight_appends < self._config.inflight_appends_max
-        )
-
-    def _next_append(self, peer: NodeId, progress: Progress, batches: dict[int, tuple[list[Entry], int]]) -> Append:
-        log = self._log
-        entries, size_bytes = list[Entry](), 0
-        if progress.state is ProgressState.SNAPSHOT:
-            progress.next_index = log.base_index + 1  # check whether it has installed the snapshot
-        elif progress.next_index <= log.base_index:
-            # The next entry has been cut off, but the peer may have it anyway. Probe at the base of the log, without
-            # entries.
-            progress.become_probe()
-            progress.next_index = log.base_index + 1
-        else:
-            entries, size_bytes = self._entries_for(progress, batches)
-        previous = progress.next_index - 1
-        last = previous + len(entries)
-        if progress.state is not ProgressState.REPLICATE:
-            progress.probe_sent = True
-        elif entries:
-            progress.sent(last, size_bytes)
-        progress.commit_sent = min(log.commit_index, last)
-        return Append(self._config.id, peer, self._term, previous, log.term(previous), log.commit_index, entries)
-
-    def _entries_for(self, progress: Progress, batches: dict[int, tuple[list[Entry], int]]) -> tuple[list[Entry], int]:
-        """Return the entries for the peer's next append, from `next_index` on, and the total size of their payloads.
-
-        The list is empty if the append only checks whether the logs match. `batches` caches the results by first index.
-        """
-        first, is_empty_probe = progress.next_index, progress.must_probe
-        progress.must_probe = False
-        if is_empty_probe and progress.state is ProgressState.REPLICATE:
-            return [], 0
-        if first not in batches:
-            batches[first] = self._log.slice(first, self._log.last_index, self._config.append_bytes_max)
-        return ([], 0) if is_empty_probe and batches[first][1] > REPEATED_BYTES_MAX else batches[first]
+        return Heartbeat(self._config.id, peer, self._term, progress.commit_sent, NO_ANSWER, 0)
 
     # Snapshots. Their data is transferred outside the core.
 
     def send_snapshot(self, peer: NodeId, index: int) -> list[InstallSnapshot]:
         """Return the InstallSnapshot for the snapshot at `index`, or an empty list if `peer` no longer needs one."""
         progress, log = self.progress.get(peer), self._log
-        if progress is None or progress.state is not ProgressState.SNAPSHOT:
+        if progress is None or progress.state is not SNAPSHOT:
             return []
         committed = max(log.commit_index, log.applied_index)
         if not log.base_index <= index <= committed:
@@ -320,7 +309,7 @@ class Replication:
     def snapshot_failed(self, peer: NodeId) -> None:
         """Return `peer` to PROBE. Its next heartbeat response starts another attempt."""
         progress = self.progress.get(peer)
-        if progress is not None and progress.state is ProgressState.SNAPSHOT:
+        if progress is not None and progress.state is SNAPSHOT:
             progress.become_probe()
             progress.probe_sent = True
 
@@ -331,10 +320,14 @@ class Replication:
         if progress is None:
             return
         progress.active = True
-        if response.index <= self._log.last_index:
-            is_confirmed = self.grants.confirmed(response.src, response.index)
-            if progress.acknowledged(response.index, self._log.base_index) or is_confirmed:
-                self.maybe_commit()
+        index, log = response.index, self._log
+        if index > log.last_index:
+            return
+        if progress.state is not REPLICATE or progress.next_index <= log.last_index:
+            self.has_work = True
+        is_confirmed = response.src in self.grants.open and self.grants.confirmed(response.src, index)
+        if (progress.acknowledged(index, log.base_index) or is_confirmed) and index > log.commit_index:
+            self.maybe_commit()
 
     def refused(self, response: AppendResponse) -> None:
         """Handle a refused append by moving the peer's `next_index` back.
@@ -348,7 +341,8 @@ class Replication:
         progress.active = True
         if progress.is_stale_refusal(response.index):
             return
-        if progress.state is ProgressState.REPLICATE:
+        self.has_work = True
+        if progress.state is REPLICATE:
             progress.become_probe()
             return
         lowest = max(progress.match_index, log.base_index)
@@ -368,22 +362,26 @@ class Replication:
         if progress is None:
             return
         progress.active = True
-        progress.lease_until_us = max(progress.lease_until_us, lease_until_us)
-        if progress.state is ProgressState.SNAPSHOT and 0 < progress.pending_snapshot < self._log.base_index:
-            progress.become_probe()  # the log has been cut beyond the snapshot that it was sent
-        elif progress.state is ProgressState.SNAPSHOT:
-            progress.probe_sent = False
-        elif progress.state is ProgressState.PROBE:
-            progress.must_probe = progress.must_probe or progress.probe_sent
-            progress.probe_sent = False
-        elif progress.quiet_heartbeats >= QUIET_HEARTBEATS_MAX:
+        if lease_until_us > progress.lease_until_us:
+            progress.lease_until_us = lease_until_us
+            if lease_until_us > self.promised_us:
+                self._count_promises()
+        if progress.state is REPLICATE:
+            if progress.quiet_heartbeats < QUIET_HEARTBEATS_MAX:
+                return
             progress.quiet_heartbeats, progress.must_probe = 0, True
+        elif progress.state is PROBE:
+            progress.must_probe = progress.must_probe or progress.probe_sent
+        elif 0 < progress.pending_snapshot < self._log.base_index:
+            progress.become_probe()  # the log has been cut beyond the snapshot that it was sent
+        progress.probe_sent, self.has_work = False, True
 
     def unreachable(self, peer: NodeId) -> None:
         """Return `peer` to PROBE, because messages to it, or a snapshot that it has not installed yet, may be lost."""
         progress = self.progress.get(peer)
-        if progress is not None and (progress.state is not ProgressState.SNAPSHOT or progress.pending_snapshot):
+        if progress is not None and (progress.state is not SNAPSHOT or progress.pending_snapshot):
             progress.become_probe()
+            self.has_work = True
 
     # Commit.
 
@@ -398,7 +396,11 @@ class Replication:
         index = joint_committed_index(self._voter_sets, matched)
         if index >= self.first_index:
             self.quorum_index = index
-            self._log.commit_to(min(index, self._lease_limit) if self.grants.open else index)
+            if self.grants.open:
+                index = min(index, self._lease_limit)
+            if index > self._log.commit_index:
+                self._log.commit_to(index)
+                self.has_work = True
 
     @property
     def _lease_limit(self) -> int:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple, Protocol
+
+from msgspec import Struct, field
 
 from vaultdb import limits
 from vaultdb.raft.membership import Membership
@@ -161,8 +162,7 @@ class Snapshot(NamedTuple):
     membership: Membership
 
 
-@dataclass(slots=True)
-class Ready:
+class Ready(Struct):
     """The work that the driver must do now, in this order.
 
     1. `messages_now` may leave at once, before anything is durable.
@@ -181,7 +181,7 @@ class Ready:
 
     number: int
     hard_state: HardState | None = None
-    entries: Sequence[Entry] = ()
+    entries: list[Entry] = field(default_factory=list)
     snapshot: Snapshot | None = None
     must_sync: bool = False
     messages_now: list[Message] = field(default_factory=list)

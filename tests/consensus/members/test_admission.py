@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import structs
 
 from vaultdb import versions
 from vaultdb.consensus.members.admission import Admission, ExclusionReason, PeerTrust
@@ -201,7 +202,7 @@ def test_a_peer_deemed_too_old_is_notified_and_resends_its_versions() -> None:
     notice = gate.notice_for(sender(1), 0, is_committed=False)
     assert notice is not None
     assert notice.reason == ExclusionReason.TOO_OLD
-    others = [notice, notice._replace(reason=ExclusionReason.WIPED)]
+    others = [notice, structs.replace(notice, reason=ExclusionReason.WIPED)]
     assert [gate.accepts(PeerTrust.IGNORED, one) for one in others] == [True, False], (
         "it may think the same of this node"
     )

@@ -156,7 +156,7 @@ def test_a_new_key_in_the_file_is_announced_before_it_is_used(config: Config, ro
     exchange.membership_changed(3, roster, None)
     before = keys.listener_curve
     credentials.generate(config, ["node0"])
-    exchange.update(0)
+    exchange.reload()
     new = encode_key(read_keys(Path(config.security.peers_file))["node0"][-1])
     assert keys.listener_curve == before
     assert peers.sent[-1] == PublicKeys(3, [(0, encode_key(before.public)), (0, new)])

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from tests.consensus.cluster import Cluster, Member
 from vaultdb import limits
@@ -77,7 +78,7 @@ def row_of(document: dict[str, Any], node: NodeId) -> dict[str, Any]:
 
 
 def status_of(member: Member) -> dict[str, Any]:
-    return member.driver.status()
+    return member.status()
 
 
 # Forming.
@@ -637,8 +638,8 @@ def test_a_leader_of_another_cluster_with_the_same_name_is_ignored(cluster: Clus
     follower = cluster.follower()
     append = Append(77, follower.node.id, leader.raft.term, 0, 0, 0, [])
     for cluster_id in ("", "cd" * 16):
-        stranger = leader.sender._replace(cluster_id=cluster_id, src=77, log_id=1, instance_id=1)
-        follower.driver.on_frame(PeerFrame(stranger, follower.node.id, [append]), cluster.now_ns)
+        stranger = structs.replace(leader.sender, cluster_id=cluster_id, src=77, log_id=1, instance_id=1)
+        follower.driver.dispatcher.on_frame(PeerFrame(stranger, follower.node.id, [append]), cluster.now_ns)
     cluster.run(100)
     assert follower.raft.leader == leader.node.id
 

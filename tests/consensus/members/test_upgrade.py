@@ -212,8 +212,8 @@ def miss_the_switch(cluster: Cluster, program: Program) -> tuple[Node, Member]:
 def test_a_released_version_that_missed_the_upgrade_is_notified_and_ignored(cluster: Cluster) -> None:
     """Planted bug: its votes are counted, although it drops everything that the leader sends."""
     away, leader = miss_the_switch(cluster, RELEASED)
-    cluster.until(lambda: away.driver.status()["notice"] is not None)
-    assert f"does not support {LACKING}" in away.driver.status()["notice"]
+    cluster.until(lambda: away.status()["notice"] is not None)
+    assert f"does not support {LACKING}" in away.status()["notice"]
     next(member for member in cluster.members if member not in (away, leader)).kill()
     leader.propose(51)
     cluster.run(2_000)
@@ -230,12 +230,12 @@ def test_a_lost_version_announcement_is_requested_again(cluster: Cluster) -> Non
     """Planted bug: the node stays excluded until it reconnects."""
     upgrade(cluster)
     sender, receiver = cluster.members[0], cluster.members[1]
-    receiver.driver._admission.peer_versions.retain([1, 2])
-    receiver.driver._admission._assessments.clear()
-    cluster.until(lambda: receiver.driver._admission.peer_versions.get(sender.node.id) is not None)
+    receiver.driver.parts.admission.peer_versions.retain([1, 2])
+    receiver.driver.parts.admission._assessments.clear()
+    cluster.until(lambda: receiver.driver.parts.admission.peer_versions.get(sender.node.id) is not None)
     cluster.run(1_500)
     check_writes(cluster, 60)
-    assert receiver.driver._admission.peer_versions.get(0) == sender.driver._admission.peer_versions.get(0)
+    assert receiver.driver.parts.admission.peer_versions.get(0) == sender.driver.parts.admission.peer_versions.get(0)
 
 
 def test_a_new_cluster_starts_with_the_newest_formats(tmp_path: Path) -> None:

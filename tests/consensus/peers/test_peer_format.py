@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from bench.load.messages import PEER_ITEMS, SENDER
 from vaultdb.consensus.peers import format as peer_format
@@ -14,7 +16,7 @@ from vaultdb.raft import messages as raft
 from vaultdb.raft.messages import KINDS
 from vaultdb.wire.codec import pack, unpack
 
-HEAD = [3, *SENDER[:-1], 1]
+HEAD = [3, *structs.astuple(SENDER)[:-1], 1]
 
 
 def test_every_raft_message_kind_is_covered() -> None:
@@ -26,14 +28,17 @@ def test_every_raft_message_kind_is_covered() -> None:
 
 
 def test_every_item_round_trips_with_its_type() -> None:
-    sender, dst, items = peer_format.decode(peer_format.encode(SENDER, 1, [*PEER_ITEMS]))
-    assert (sender, dst) == (SENDER, 1)
-    assert [type(item) for item in items] == [type(item) for item in PEER_ITEMS]
-    assert pack(items) == pack(PEER_ITEMS)
+    frame = peer_format.encode(SENDER, 1, [*PEER_ITEMS])
+    assert peer_format.decode(frame) == peer_format.PeerFrame(SENDER, 1, [*PEER_ITEMS])
+
+
+def test_every_item_has_the_bytes_that_release_0_4_0_sends() -> None:
+    frame = peer_format.encode(SENDER, 1, [*PEER_ITEMS, peer_format.SpaceReport(True)])
+    assert sha256(frame).hexdigest() == "236df1115ffc855a458a93c359b5f03f4e7ccaee5607771359aff2de11367617"
 
 
 def test_frames_carry_the_active_version_but_notices_use_the_oldest() -> None:
-    newer = SENDER._replace(version=4)
+    newer = structs.replace(SENDER, version=4)
     assert unpack(peer_format.encode(newer, 1, [Floor(2, 100)]))[0] == 4
     for item in (Notice(1, 7, 4, "too old"), VersionAnnouncement("0.1.0", [("peers", 4, 4)])):
         assert unpack(peer_format.encode(newer, 1, [item]))[0] == 3

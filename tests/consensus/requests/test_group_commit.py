@@ -10,6 +10,7 @@ import pytest
 
 from tests.consensus.cluster import Cluster, Member
 from vaultdb.consensus.requests.group_commit import WAIT_NS_MAX
+from vaultdb.consensus.timers import NEVER
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire.codec import pack
 
@@ -46,7 +47,7 @@ def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
         member.propose(next(_batches), payload=payload)
     for _ in range(WAIT_NS_MAX // NS_PER_MS + 2):
         cluster.step(1)
-        if not any(member.driver.is_waiting for member in cluster.members):
+        if not any(len(member.driver.parts.router) for member in cluster.members):
             return
     pytest.fail("the proposals were not committed")
 
@@ -76,7 +77,7 @@ def test_the_wait_ends_if_the_others_send_nothing_and_is_not_repeated(cluster: C
     before = leader.raft.last_index
     assert in_turn(cluster, [leader]) == [0]
     for _ in range(WAIT_NS_MAX // NS_PER_MS):
-        assert leader.driver.wakes_at_ns is not None
+        assert leader.driver.wakes_at_ns != NEVER
         cluster.step(1)
     assert leader.raft.last_index == before + 1
     cluster.step(WAIT_NS_MAX // NS_PER_MS)

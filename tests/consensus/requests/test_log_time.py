@@ -22,6 +22,7 @@ from vaultdb.consensus.requests.log_time import (
     newest_command,
     stamp_of,
 )
+from vaultdb.consensus.timers import NEVER
 from vaultdb.raft.messages import Entry, EntryKind, NodeId
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
@@ -337,7 +338,7 @@ def test_no_entry_is_made_without_a_quorum_or_while_leadership_is_handed_over(cl
     leader = cluster.elect()
     leader.propose(1)
     cluster.run(100)
-    assert leader.driver.wakes_at_ns is not None
+    assert leader.driver.wakes_at_ns != NEVER
     last = leader.raft.last_index
     if reason == "no quorum":
         leader.reachable.clear()
@@ -346,7 +347,7 @@ def test_no_entry_is_made_without_a_quorum_or_while_leadership_is_handed_over(cl
     for _ in range(2 * TTL_MS // 10):
         cluster.now_ns += 10 * NS_PER_MS
         leader.turn()
-        assert leader.driver.wakes_at_ns is None
+        assert leader.driver.wakes_at_ns == NEVER
     assert leader.raft.last_index == last
 
 
@@ -375,7 +376,7 @@ def test_a_nodes_reported_log_time_is_not_ahead_of_the_leader(cluster: Cluster) 
     cluster.run(1_000)
     result = {}
     for member in cluster.members:
-        member.driver.on_api(ipc.Status(1, 99), cluster.now_ns)
+        member.driver.dispatcher.on_api(ipc.Status(1, 99), cluster.now_ns)
         [fields] = [answer.fields for answer in member.answers_to(99)]
         result[member.node.id] = fields["log_time_ms"]
     leader.propose(2)

@@ -95,7 +95,7 @@ def test_a_synchronous_write_ends_the_collection_and_follows_it(leader: Member, 
 
 
 def test_a_collected_write_outlives_the_deadline_of_its_request(cluster: Cluster, leader: Member) -> None:
-    leader.driver.on_api(ipc.Propose(1, 3, cluster.now_ns + NS_PER_MS, True, PAYLOAD), cluster.now_ns)
+    leader.driver.dispatcher.on_api(ipc.Propose(1, 3, cluster.now_ns + NS_PER_MS, True, PAYLOAD), cluster.now_ns)
     leader.turn()
     cluster.run(200)
     leader.propose(4)
@@ -144,7 +144,7 @@ def test_full_disks_lose_no_collected_write(cluster: Cluster, leader: Member, wh
             member.disk_free_bytes = member.node.config.disk.reserve_bytes // 3
     cluster.run(1_500)
     assert entries_of(leader) == [[1], [2]]
-    assert leader.driver.status()["counters"]["proposals_resent_total"] == 0
+    assert leader.status()["counters"]["proposals_resent_total"] == 0
     assert not queue(leader, 3)
 
 
@@ -155,7 +155,7 @@ def test_a_leader_that_gives_up_its_role_loses_nothing(cluster: Cluster, leader:
     elif cause == "removal":
         leader.administer(_ADMIN_BATCH, CHANGE, [{"change": "remove", "id": leader.node.id}])
     else:
-        leader.disk_busy_ms = 2_000.0
+        leader.hang_disk(2_000.0)
     leader.propose(3, queued=True)
     leader.turn()
     assert ipc.Queued(1, 3, True) not in leader.answers

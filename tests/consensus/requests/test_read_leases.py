@@ -34,7 +34,7 @@ class Recording(Member):
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     cluster = Cluster(3, tmp_path, member=Recording)
     formed(cluster)
-    cluster.until(lambda: all(member.driver._admission.in_use == versions.NEWEST for member in cluster.members))
+    cluster.until(lambda: all(member.driver.parts.admission.in_use == versions.NEWEST for member in cluster.members))
     yield cluster
     cluster.close()
 
@@ -57,10 +57,10 @@ def test_only_a_node_with_readers_holds_a_lease_and_only_while_it_has_them(clust
     for _ in range(30):
         cluster.step()
         assert holder.shown_index() is not None
-        assert leader.driver.status()["read_lease"]["holders"] == [holder.node.id]
+        assert leader.status()["read_lease"]["holders"] == [holder.node.id]
     assert [member for member in cluster.members if LeaseRequest in member.sent_types] == [holder]
     cluster.run(WANTED_US // 1000 + 600)
-    assert [member.driver.status()["read_lease"] for member in cluster.members] == [{"held": False, "holders": []}] * 3
+    assert [member.status()["read_lease"] for member in cluster.members] == [{"held": False, "holders": []}] * 3
 
 
 def test_a_holder_marks_the_keys_of_an_entry_and_learns_of_its_commit_at_once(cluster: Cluster) -> None:
@@ -102,7 +102,7 @@ def test_a_write_waits_for_a_silent_holder_until_its_lease_has_ended(cluster: Cl
     assert 0 < leader.driver.wakes_at_ns - cluster.now_ns <= leader.raft._config.lease_us * NS_PER_US
     cluster.until(lambda: leader.raft.commit_index == leader.raft.last_index)
     assert holder.shown_index() is None
-    assert leader.driver.status()["counters"]["lease_waits_total"] == 1
+    assert leader.status()["counters"]["lease_waits_total"] == 1
 
 
 def test_a_transfer_succeeds_although_reads_keep_arriving(cluster: Cluster) -> None:

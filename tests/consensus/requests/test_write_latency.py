@@ -42,8 +42,8 @@ def proposal(writes: int, sent_ms: int) -> PendingProposal:
 
 
 def test_an_entry_is_timed_until_it_is_durable_and_until_it_is_committed(clock: Clock, stages: WriteLatencies) -> None:
-    stages.proposed(5, [pack([1, 2]), pack([3])])
-    stages.proposed(6, [pack([4])])
+    stages.proposed(5, 3)
+    stages.proposed(6, 1)
     clock.now_ms = 2
     stages.synced(5)
     clock.now_ms = 40
@@ -56,7 +56,7 @@ def test_an_entry_is_timed_until_it_is_durable_and_until_it_is_committed(clock: 
 
 def test_a_deposed_leader_records_no_more_latencies(clock: Clock, stages: WriteLatencies) -> None:
     """Another leader may have put other entries at the same indexes."""
-    stages.proposed(5, [pack([1])])
+    stages.proposed(5, 1)
     clock.now_ms = 9_000
     stages.deposed()
     stages.synced(5)

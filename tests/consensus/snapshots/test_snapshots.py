@@ -42,7 +42,7 @@ class SnapshotMember(Member):
         super().turn()
         index, self.subscribes_at = self.subscribes_at, 0
         if index:
-            self.driver.on_storage(ipc.Subscribe(1, index, index, 0, 0))
+            self.driver.dispatcher.on_storage(ipc.Subscribe(1, index, index, 0, 0))
 
     def start(self) -> None:
         self.offers: list[Offer] = []
@@ -63,7 +63,7 @@ class FakeSnapshotTransfer(NoSnapshots):
         member = self._member
         member.created += 1
         if member.can_make and not member.is_slow:
-            member.driver.snapshot_created(peer, member.log.base_index)
+            member.driver.dispatcher.snapshot_created(peer, member.log.base_index)
         return member.can_make
 
     def send(self, message: InstallSnapshot) -> bool:
@@ -73,7 +73,7 @@ class FakeSnapshotTransfer(NoSnapshots):
         assert isinstance(receiver, SnapshotMember)
         if member.can_carry:
             receiver.received_snapshot = {n: payload for n, payload in member.entries.items() if n <= message.index}
-            receiver.driver.snapshot_received(member.sender, message)
+            receiver.driver.dispatcher.snapshot_received(member.sender, message)
             # Otherwise, the next offer would delete the snapshot.
             assert receiver.log_ends_at == receiver.raft.last_index
         return member.can_carry
@@ -177,7 +177,7 @@ def test_temporary_failures_are_retried(cluster: Cluster, what: str) -> None:
 def offer_to(cluster: Cluster, receiver: SnapshotMember, leader: SnapshotMember, index: int, term: int) -> None:
     """Deliver a snapshot offer from `leader` to `receiver`."""
     offer = Offer(leader.node.id, receiver.node.id, term, index, 1, b"", "1f-1", {})
-    receiver.driver.on_frame(PeerFrame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)
+    receiver.driver.dispatcher.on_frame(PeerFrame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)
 
 
 def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
@@ -214,7 +214,7 @@ def test_storage_installs_a_snapshot_only_once_the_log_begins_after_it(cluster: 
     cluster.until(lambda: leader.transferred > 0)
     cluster.step()
     applied = max(follower.entries)
-    follower.driver.on_storage(ipc.Subscribe(2, applied, applied, 0, 0))
+    follower.driver.dispatcher.on_storage(ipc.Subscribe(2, applied, applied, 0, 0))
     cluster.run(200)
     assert follower.installed == 0
     assert max(follower.entries) == applied
@@ -237,9 +237,9 @@ def test_storage_behind_the_log_without_a_matching_snapshot_is_corrupt(cluster: 
     cluster.run(300)
     follower.received_snapshot = {1: b""}
     with pytest.raises(CorruptData, match="lost or replaced"):
-        follower.driver.on_storage(ipc.Subscribe(2, 0, 0, 0, 0))
+        follower.driver.dispatcher.on_storage(ipc.Subscribe(2, 0, 0, 0, 0))
     with pytest.raises(CorruptData, match="lost or replaced"):
-        follower.driver.on_storage(ipc.Subscribe(2, follower.raft.last_index + 1, 0, 0, 0))
+        follower.driver.dispatcher.on_storage(ipc.Subscribe(2, follower.raft.last_index + 1, 0, 0, 0))
     assert leader.is_up
 
 
@@ -250,6 +250,6 @@ def test_a_snapshot_older_than_the_log_start_is_not_offered(cluster: Cluster) ->
     follower.start()
     cluster.until(lambda: leader.created > 0)
     leader.is_slow = False
-    leader.driver.snapshot_created(follower.node.id, leader.log.base_index - 1)
+    leader.driver.dispatcher.snapshot_created(follower.node.id, leader.log.base_index - 1)
     cluster.run(1_000)
     assert follower.committed_batches() == leader.committed_batches()

@@ -14,6 +14,7 @@ from tests.simulation.bugs import (
     read_leases,
     read_path,
     reads,
+    wake_ups,
 )
 
 __all__ = [
@@ -26,4 +27,5 @@ __all__ = [
     "read_leases",
     "read_path",
     "reads",
+    "wake_ups",
 ]

@@ -31,6 +31,7 @@ def old_terms_are_committed_by_counting(patches: Patches) -> None:
         matched[self._config.id] = self._log.stable_index
         index = joint_committed_index(self._log.membership.voter_sets, matched)
         self._log.commit_to(max(self._log.commit_index, index))
+        self.has_work = True
 
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
@@ -74,6 +75,7 @@ def a_leader_counts_its_unfinished_write(patches: Patches) -> None:
         index = joint_committed_index(self._log.membership.voter_sets, matched)
         if index >= self.first_index:
             self._log.commit_to(index)
+        self.has_work = True
 
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
@@ -162,8 +164,8 @@ def nobody_stands_after_losing_an_election(patches: Patches) -> None:
     """The election timer fires only once after each start."""
     original = ElectionTimer.tick
 
-    def tick(self: ElectionTimer) -> bool:
-        due = original(self)
+    def tick(self: ElectionTimer, ticks: int) -> bool:
+        due = original(self, ticks)
         if due and getattr(self, "fired", False):
             return False
         if due:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import structs
+
 from tests.simulation.bugs.planting import FOLLOWERS, LOST, STALE, TWO_LEADERS, Patches, bug, lost_disks, voters_change
 from vaultdb.consensus.members.admission import Admission, ExclusionReason, PeerTrust, _Assessment
 from vaultdb.consensus.members.durable_positions import PositionTable
@@ -60,6 +62,7 @@ def learners_count_towards_the_commit(patches: Patches) -> None:
         index = min(indexes[majority(len(held.voters)) - 1], committed_index(held.outgoing, matched))
         if index >= self.first_index:
             self._log.commit_to(index)
+        self.has_work = True
 
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
@@ -77,6 +80,7 @@ def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
         )
         if index >= self.first_index:
             log.commit_to(index)
+        self.has_work = True
 
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
@@ -129,7 +133,7 @@ def a_snapshot_confirms_a_conflicting_log(patches: Patches) -> None:
 
     def on_install_snapshot(self: Protocol, message: InstallSnapshot) -> None:
         if self.log.commit_index < message.index <= self.log.last_index:
-            message = message._replace(index_term=self.log.term(message.index))
+            message = structs.replace(message, index_term=self.log.term(message.index))
         original(self, message)
 
     for role in FOLLOWERS:

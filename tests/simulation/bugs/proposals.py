@@ -57,6 +57,6 @@ def a_late_refusal_of_a_former_term_counts(patches: Patches) -> None:
 def what_a_snapshot_brought_is_sent_again(patches: Patches) -> None:
     def replaced(self: ProposalRouter, index: int, term: int) -> None:
         self._observed_index = max(self._observed_index, index)
-        self._observed_term = max(self._observed_term, term)
+        self.observed_term = max(self.observed_term, term)
 
     patches.setattr(ProposalRouter, "replaced", replaced)

@@ -6,7 +6,8 @@ from functools import partial
 
 from tests.simulation.bugs.planting import TWICE, Patches, bug, voters_change
 from tests.simulation.plan import QUEUED_SEEDS
-from vaultdb.consensus.driver import Driver
+from vaultdb.consensus.housekeeping import Housekeeping
+from vaultdb.consensus.requests.proposer import Proposer
 from vaultdb.consensus.requests.router import ProposalRouter
 from vaultdb.raft.messages import NOBODY
 
@@ -20,14 +21,14 @@ def a_write_overtakes_the_collection(patches: Patches) -> None:
 
 @_bug(symptom="does not append .* in time")
 def no_timer_ends_the_collection(patches: Patches) -> None:
-    patches.edit(Driver, "_next_wake", "self._router.collects_until_ns or ", "")
+    patches.edit(Proposer, "schedule", "router.collects_until_ns or ", "")
 
 
 @_bug(symptom="giving up the leadership")
 def a_transfer_leaves_the_collection_behind(patches: Patches) -> None:
-    append = Driver._append_collection
-    patches.edit(Driver, "_change_membership", "self._append_collection()", "pass")
-    patches.setattr(Driver, "_append_collection", lambda self: self._raft.transferring != NOBODY or append(self))
+    append = Proposer.append_collection
+    patches.edit(Housekeeping, "_change_membership", "parts.proposer.append_collection()", "pass")
+    patches.setattr(Proposer, "append_collection", lambda self: self._raft.transferring != NOBODY or append(self))
 
 
 @_bug(symptom="giving up the leadership", needs=voters_change)

@@ -145,7 +145,7 @@ def a_lease_is_requested_before_the_upgrade(patches: Patches) -> None:
 
 @path_bug(symptom="ms after the commit")
 def a_holder_hears_of_a_commit_lazily(patches: Patches) -> None:
-    patches.edit(Replication, "_needs_commit_notice", "peer in self.grants.open", "False")
+    patches.edit(Replication, "_awaits_commit", "peer in self.grants.open", "False")
 
 
 @path_bug()

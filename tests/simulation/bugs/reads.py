@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from msgspec import structs
+
 from tests.simulation import cluster as simulated_cluster
 from tests.simulation import node as simulated_node
 from tests.simulation.bugs.planting import FOLLOWERS, STALE, Patches, bug, leases
@@ -77,6 +79,7 @@ def a_lease_counts_from_the_receipt_of_the_answer(patches: Patches) -> None:
         for peer in received.pop(self._protocol, ()):
             if peer in self.progress:
                 self.progress[peer].lease_until_us = now_us + self._config.lease_us
+                self._protocol.replication._count_promises()
 
     patches.setitem(HANDLERS[Role.LEADER], HeartbeatResponse, on_heartbeat_response)
     patches.setattr(RaftNode, "clock", clock)
@@ -139,11 +142,11 @@ def a_lease_lasts_as_the_leaders_settings_say(patches: Patches) -> None:
             return
         answer = self.outbox.pop()
         assert isinstance(answer, HeartbeatResponse)
-        self.outbox.append(answer._replace(lease_until_us=answer.lease_until_us and heartbeat.lease_from_us))
+        self.outbox.append(structs.replace(answer, lease_until_us=answer.lease_until_us and heartbeat.lease_from_us))
 
     def on_heartbeat_response(self: Protocol, response: HeartbeatResponse) -> None:
         until_us = response.lease_until_us and response.lease_until_us + self.config.lease_us
-        original_answered(self, response._replace(lease_until_us=until_us))
+        original_answered(self, structs.replace(response, lease_until_us=until_us))
 
     patches.setattr(simulated_cluster, "_RECONFIGURED_EVERY", 1)
     for role in FOLLOWERS:
@@ -176,7 +179,7 @@ def a_promise_is_forgotten_by_a_restart(patches: Patches) -> None:
 def a_lease_is_kept_while_leadership_is_handed_over(patches: Patches) -> None:
     def has_lease(self: Protocol) -> bool:
         replication = self.replication
-        return replication is not None and self.now_us < replication.promised_us()
+        return replication is not None and self.now_us < replication.promised_us
 
     patches.setattr(Protocol, "has_lease", property(has_lease))
 
@@ -209,9 +212,9 @@ def the_api_keeps_its_lease_while_leadership_is_handed_over(patches: Patches) ->
     original = Protocol.take_lease
 
     def take_lease(self: Protocol) -> LeaseUpdate:
-        if self.replication is None or not self.replication.promised_us():
+        if self.replication is None or not self.replication.promised_us:
             return original(self)
-        return LeaseUpdate(self.replication.promised_us(), self.log.commit_index, None)
+        return LeaseUpdate(self.replication.promised_us, self.log.commit_index, None)
 
     patches.setattr(Protocol, "take_lease", take_lease)
 

@@ -84,6 +84,7 @@ _HEADER_FIELDS_1 = 9
 _ENTRY = struct.Struct("<QBI")
 
 FRAME_BYTES = _FRAME.size
+_ENTRY_TABLE_AT = FRAME_BYTES + _WRITE.size
 HEADER_BYTES_MAX = 48 * limits.KIB
 """The maximum size of a segment's header record. The details of a hundred members take 30 KiB of it.
 
@@ -139,14 +140,13 @@ class WriteRecord(NamedTuple):
     notes: bytes
 
 
+crc_of = crc32c.crc32c
+"""Returns the checksum of some bytes. A second argument is the checksum of the preceding bytes."""
+
+
 def crc_seed(segment: int, offset: int, kind: int) -> int:
     """Return the checksum of a record's position and kind, from which the checksum of its payload continues."""
     return crc_of(_CRC_PREFIX.pack(segment, offset, kind))
-
-
-def crc_of(payload: bytes | memoryview, before: int = 0) -> int:
-    """Return the checksum of `payload`, continuing from the checksum `before` of preceding bytes."""
-    return crc32c.crc32c(payload, before)
 
 
 def encode_record(kind: int, payload: bytes, segment: int, offset: int) -> bytes:
@@ -161,14 +161,20 @@ def encode_write(
     """Encode a WRITE record for position `start` of `segment`. Return it and the location of each payload."""
     first_index = entries[0].index if entries else 0
     head = [_WRITE.pack(*hard_state, first_index, len(entries), len(notes))]
-    head += [_ENTRY.pack(entry.term, entry.kind, len(entry.payload)) for entry in entries]
-    offset = start + FRAME_BYTES + _WRITE.size + _ENTRY.size * len(entries)
-    locations = []
+    offset = start + _ENTRY_TABLE_AT + _ENTRY.size * len(entries)
+    payloads, locations = [], []
     for entry in entries:
-        locations.append(Location(entry.term, entry.kind, offset, len(entry.payload), crc_of(entry.payload)))
-        offset += len(entry.payload)
-    payload = b"".join([*head, *[entry.payload for entry in entries], notes])
-    return encode_record(WRITE, payload, segment, start), locations
+        payload, length = entry.payload, len(entry.payload)
+        head.append(_ENTRY.pack(entry.term, entry.kind, length))
+        payloads.append(payload)
+        locations.append(Location(entry.term, entry.kind, offset, length, crc_of(payload)))
+        offset += length
+    return encode_record(WRITE, b"".join([*head, *payloads, notes]), segment, start), locations
+
+
+def encode_mark(hard_state: HardState, segment: int, start: int) -> bytes:
+    """Encode a WRITE record without entries or notes."""
+    return encode_record(WRITE, _WRITE.pack(*hard_state, 0, 0, 0), segment, start)
 
 
 def record_bytes(frame: bytes) -> int:

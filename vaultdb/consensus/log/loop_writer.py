@@ -8,6 +8,8 @@ write may stall for longer than the supervisor tolerates a silent loop.
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from vaultdb.consensus.log.writer import Completion, LogWrite, LogWriter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 from vaultdb.runtime.loop_timer import LOOP_TIMER
@@ -17,6 +19,7 @@ FAST_NS = 2 * NS_PER_MS
 HUNG_NS = 100 * NS_PER_MS
 PROBATION_NS = 60 * NS_PER_S
 """After a sync that took longer than HUNG_NS, all writes go to the thread for this long."""
+_SNAPSHOT = attrgetter("snapshot")
 
 
 class LoopWriter:
@@ -58,8 +61,7 @@ class LoopWriter:
             self._writer.slowest_ns = 0
             self._probation_ends_ns = began_ns + PROBATION_NS
         is_fast = self._may_write and self._writer.average_ns <= FAST_NS and began_ns >= self._probation_ends_ns
-        has_snapshot = any(write.snapshot is not None for write in writes)
-        if not is_fast or has_snapshot or not self._writer.is_idle:
+        if not is_fast or any(map(_SNAPSHOT, writes)) or not self._writer.is_idle:
             for write in writes:
                 self._writer.submit(write)
             return []

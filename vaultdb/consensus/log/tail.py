@@ -28,7 +28,7 @@ from vaultdb.consensus.peers import roster as rosters
 from vaultdb.errors import IoFailed
 from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
-from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.messages import MEMBERSHIP, Entry
 from vaultdb.raft.state import HardState, Snapshot
 from vaultdb.runtime.disks import write_all
 from vaultdb.runtime.failpoints import reach
@@ -104,7 +104,7 @@ class LogTail:
         written: the process must exit and recover from the disk, because a failed fsync must not be retried (Rebello et
         al., ATC 2020).
         """
-        changes = [(e.index, membership.decode(e.payload)) for e in entries if e.kind == EntryKind.MEMBERSHIP]
+        changes = [(e.index, membership.decode(e.payload)) for e in entries if e.kind == MEMBERSHIP]
         try:
             new_segment = self._begin_segment() if snapshot is None and self._size >= segment_bytes else None
             self._hard_state = hard_state or self._hard_state
@@ -112,7 +112,8 @@ class LogTail:
             if snapshot is not None:
                 new_segment = self._begin_log(snapshot)
             if entries:
-                self._memberships.replace(entries[0].index, changes)
+                if changes or entries[0].index <= self._last_index:
+                    self._memberships.replace(entries[0].index, changes)
                 self._last_index, self._last_term = entries[-1].index, entries[-1].term
             record, locations = fmt.encode_write(self._hard_state, entries, notes, self._header.number, self._size)
             self._write_record(record, segment_bytes)
@@ -143,8 +144,7 @@ class LogTail:
 
     def _write_mark(self) -> None:
         """Write an empty record after the last one. Recovery takes it as proof that the last record was durable."""
-        mark, _ = fmt.encode_write(self._hard_state, (), b"", self._header.number, self._size)
-        write_all(self._fd, mark, self._size)
+        write_all(self._fd, fmt.encode_mark(self._hard_state, self._header.number, self._size), self._size)
 
     def _close_segment(self) -> None:
         """Truncate the segment to its last record and sync it, so that extra bytes in a closed segment always mean

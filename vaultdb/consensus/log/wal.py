@@ -281,15 +281,17 @@ class WriteAheadLog:
         """Add entries of the last segment to the index."""
         if not entries:
             return
-        segment = self._segments[-1]
-        if not self.base_index < first_index <= self.last_index + 1:
+        segment, last_index = self._segments[-1], self._index.last_index
+        if not self._index.base_index < first_index <= last_index + 1:
             fault = _ReachesBelowBase if first_index <= self.base_index else CorruptData
             raise fault(
                 f"log segment {segment.header.number} is out of sequence: found entry {first_index}, but expected an"
                 f" entry between {self.base_index + 1} and {self.last_index + 1}"
             )
-        segment.overwrites_base |= first_index <= segment.header.base_index
-        self._memberships.replace(first_index, memberships)
+        if first_index <= segment.header.base_index:
+            segment.overwrites_base = True
+        if memberships or first_index <= last_index:
+            self._memberships.replace(first_index, memberships)
         self._index.replace(first_index, segment.header.number, entries)
 
     def _begin_with(self, header: SegmentHeader) -> None:

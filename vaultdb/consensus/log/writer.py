@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+from functools import reduce
 from queue import SimpleQueue
 from typing import NamedTuple
 
@@ -18,6 +19,8 @@ from vaultdb.raft.messages import Entry
 from vaultdb.raft.state import HardState, Snapshot
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
+NO_READY = 0
+"""The number of a write that the Raft core has not asked for."""
 _AVERAGED = 16
 """The number of syncs over which the moving average is smoothed."""
 
@@ -133,19 +136,7 @@ class LogWriter:
 
     def _write(self, batch: list[LogWrite]) -> Completion:
         """Write the whole batch as one record, with one sync."""
-        hard_state: HardState | None = None
-        snapshot: Snapshot | None = None
-        notes, ends_segment = b"", False
-        entries: list[Entry] = []
-        for write in batch:
-            hard_state = write.hard_state or hard_state
-            notes = write.notes or notes
-            ends_segment |= write.ends_segment
-            if write.snapshot is not None:
-                # The snapshot makes earlier entries obsolete, and nothing is reported before it is durable.
-                snapshot, entries = write.snapshot, []
-            if write.entries:
-                entries = _overwrite(entries, write.entries)
+        number, hard_state, entries, snapshot, notes, ends_segment = reduce(_merge, batch)
         written, took_ns = None, 0
         if hard_state is not None or entries or snapshot is not None or notes or ends_segment:
             self._busy_since_ns = began_ns = monotonic_ns()
@@ -156,12 +147,20 @@ class LogWriter:
             self.slowest_ns = max(self.slowest_ns, took_ns)
             self.average_ns += (took_ns - self.average_ns) / _AVERAGED
             self.syncs_total += 1
-        return Completion(batch[-1].number, written, took_ns)
+        return Completion(number, written, took_ns)
 
 
-def _overwrite(entries: list[Entry], newer: list[Entry]) -> list[Entry]:
-    """Return `entries` with everything from the first index of `newer` on replaced by `newer`."""
-    if not entries:
-        return newer
-    keep = newer[0].index - entries[0].index
-    return newer if keep <= 0 else [*entries[:keep], *newer]
+def _merge(older: LogWrite, newer: LogWrite) -> LogWrite:
+    """Return one write that has the effect of both."""
+    # A snapshot makes earlier entries obsolete, and nothing is reported before it is durable.
+    kept = older.entries if newer.snapshot is None else []
+    if kept and newer.entries:
+        kept = kept[: max(0, newer.entries[0].index - kept[0].index)]
+    return LogWrite(
+        max(older.number, newer.number),
+        newer.hard_state or older.hard_state,
+        kept + newer.entries,
+        newer.snapshot or older.snapshot,
+        newer.notes or older.notes,
+        newer.ends_segment or older.ends_segment,
+    )

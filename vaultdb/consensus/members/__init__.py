@@ -1,6 +1,7 @@
 """Cluster membership.
 
 bootstrap.py, founding.py, new_log.py  whether a node without data founds a cluster or waits for one
+tracker.py                             following the membership in the log
 administration.py, changes.py          requests to list or change the members
 admission.py, durable_positions.py     which senders are trusted; detection of wiped or copied disks
 data_loss.py                           exits so that a node that has lost data is rebuilt

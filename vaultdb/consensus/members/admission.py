@@ -23,7 +23,9 @@ has bound its log id and that binding has reached the next leader.
 from __future__ import annotations
 
 from enum import Enum, IntEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from msgspec import structs
 
 from vaultdb import versions
 from vaultdb.consensus.conditions import LoggedCondition
@@ -58,6 +60,9 @@ class PeerTrust(Enum):
     """The sender belongs to this cluster, but none of its Raft messages are accepted."""
     FOREIGN = "foreign"
     """The sender belongs to another cluster, and none of its messages are accepted."""
+
+
+MEMBER: Final = PeerTrust.MEMBER
 
 
 class ExclusionReason(IntEnum):
@@ -145,7 +150,7 @@ class Admission:
 
     @property
     def me(self) -> Sender:
-        return self._me._replace(cluster_id=self._cluster_id, version=self._in_use.peers)
+        return structs.replace(self._me, cluster_id=self._cluster_id, version=self._in_use.peers)
 
     @property
     def in_use(self) -> Versions:
@@ -202,7 +207,7 @@ class Admission:
             self._silence(self._make_notice(own, self.me))  # an earlier process received that notice
         elif own.reason is ExclusionReason.WIPED or is_removed_for_good:
             # With index 0, the notice expires as soon as the log no longer supports it.
-            self._silence(self._make_notice(own, self.me)._replace(index=0))
+            self._silence(structs.replace(self._make_notice(own, self.me), index=0))
         elif own.reason is None and self._is_obsolete(self._notice, index):
             self._notice = None
 
@@ -211,11 +216,16 @@ class Admission:
     def trust_of(self, sender: Sender) -> PeerTrust:
         """Return how far `sender` is trusted. The result is cached while the sender's identity stays the same."""
         assessment = self._assessments.get(sender.src)
-        if assessment is None or assessment.sender != sender or self._is_found_stale(assessment):
+        if (
+            assessment is None
+            or assessment.sender != sender
+            # A sender that was trusted so far may have turned out to run on an old copy of its data directory.
+            or (self._durable_positions.is_ahead_of(sender) and assessment.trust is not PeerTrust.IGNORED)
+        ):
             if len(self._assessments) >= _SENDERS_MAX:
                 self._forget_senders()
             assessment = self._assessments[sender.src] = self._assess(sender)
-            if assessment.trust in (PeerTrust.MEMBER, PeerTrust.REQUESTS_ONLY):
+            if assessment.trust in (MEMBER, PeerTrust.REQUESTS_ONLY):
                 self._log_ids[sender.src] = log_id_text(sender.log_id)
         return assessment.trust
 
@@ -229,12 +239,6 @@ class Admission:
         if self.trust_of(sender) is not PeerTrust.IGNORED:
             check_announcement(announcement)
 
-    def _is_found_stale(self, assessment: _Assessment) -> bool:
-        """Return whether a sender that was trusted so far has turned out to run on an old copy of its data
-        directory.
-        """
-        return assessment.trust is not PeerTrust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
-
     def _forget_senders(self) -> None:
         """Clear what is known about each sender, to bound the memory that messages with made-up node ids can take."""
         self._assessments.clear()
@@ -245,9 +249,9 @@ class Admission:
 
     def accepts(self, trust: PeerTrust, item: PeerItem) -> bool:
         """Return whether `item` is accepted from a sender with this level of trust, and count it if it is not."""
-        if trust is PeerTrust.MEMBER and self._notice is None:
+        if trust is MEMBER and self._notice is None:
             return True
-        is_accepted = trust is PeerTrust.MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
+        is_accepted = trust is MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
         if trust is PeerTrust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
             # This only triggers a version announcement, and two nodes may each consider the other too old.
             is_accepted = True
@@ -263,11 +267,7 @@ class Admission:
         depends on a membership that is not committed yet.
         """
         assessment = self._assessments.get(sender.src)
-        if (
-            assessment is None
-            or assessment.trust is PeerTrust.MEMBER
-            or now_ns < self._next_notice_ns.get(sender.src, 0)
-        ):
+        if assessment is None or assessment.trust is MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
             return None
         self._next_notice_ns[sender.src] = now_ns + _NOTICE_INTERVAL_NS
         if assessment.trust is PeerTrust.FOREIGN:
@@ -335,7 +335,7 @@ class Admission:
             return _Assessment(sender, newer, ExclusionReason.REMOVED if was_member else None)
         if member is not None and member.log_id not in ("", log_id):
             return _Assessment(sender, newer, ExclusionReason.WIPED)
-        return _Assessment(sender, PeerTrust.MEMBER, None)
+        return _Assessment(sender, MEMBER, None)
 
     def _missing_versions(self, sender: Sender) -> str:
         """Describe the format versions in use that the sender's program lacks, or return "" if it has all."""

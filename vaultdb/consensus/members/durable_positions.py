@@ -18,7 +18,6 @@ and look sound. To prevent that, it immediately stores a position for itself tha
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import NamedTuple
 
 from vaultdb.consensus.peers.format import Sender
 from vaultdb.errors import BadRequest
@@ -32,14 +31,6 @@ _BEYOND_ALL_TERMS = 1 << 62
 _NO_INSTANCE = 0
 
 
-class DurablePosition(NamedTuple):
-    """The term and index up to which a node's process `instance_id` has reported its log to be durable."""
-
-    instance_id: int
-    term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
-
-
 class PositionTable:
     """Records the highest (term, index) that each member has reported as durable, by the id of its log.
 
@@ -51,7 +42,7 @@ class PositionTable:
 
         The table starts empty if `notes` is empty or in an unknown format.
         """
-        self._rows: dict[int, DurablePosition] = {}
+        self._rows: dict[int, tuple[int, int, int]] = {}
         try:
             match unpack(notes) if notes else None:
                 case [version, list(rows)] if version == _VERSION and all(map(_is_row, rows)):
@@ -66,10 +57,8 @@ class PositionTable:
     def record(self, log_id: int, instance_id: int, term: int, index: int) -> None:
         """Record that the process `instance_id` asserted that the log `log_id` is durable up to (term, index)."""
         position = self._rows.get(log_id)
-        if (position is None and len(self._rows) < _ROWS_MAX) or (
-            position is not None and (term, index) > position[1:]
-        ):
-            self._rows[log_id] = DurablePosition(instance_id, term, index)
+        if len(self._rows) < _ROWS_MAX if position is None else (term, index) > position[1:]:
+            self._rows[log_id] = instance_id, term, index
             self.is_changed = True
 
     def mark_old_copy(self, log_id: int) -> None:
@@ -85,9 +74,9 @@ class PositionTable:
         That is so if it started below a position that an earlier process with the same log had reported as durable.
         """
         position = self._rows.get(sender.log_id)
-        if position is None or position.instance_id == sender.instance_id:
+        if position is None or position[0] == sender.instance_id:
             return False
-        return (sender.start_term, sender.start_index) < (position.term, position.index)
+        return (sender.start_term, sender.start_index) < position[1:]
 
     def merge(self, rows: Iterable[Iterable[int]]) -> None:
         for log_id, instance_id, term, index in rows:

@@ -18,11 +18,9 @@ from vaultdb.consensus.peers.format import PublicKeys
 from vaultdb.consensus.peers.keys import PeerKeys, is_key
 from vaultdb.consensus.peers.roster import UNFORMED, Roster
 from vaultdb.raft.messages import NodeId
-from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.runtime.logs import logger
 from vaultdb.versions import PEERS_WITH_KEYS
 
-_RELOAD_INTERVAL_NS = NS_PER_S
 _KEYS_PER_NODE_MAX = 2
 
 
@@ -36,7 +34,6 @@ class KeyExchange:
         self._index = 0
         self._roster = UNFORMED
         """The member list of the newest committed membership, which is at the log index `_index`."""
-        self._next_reload_ns = 0
         self._local_keys = () if keys is None else keys.local_keys
         self._announced: dict[NodeId, tuple[int, Sequence[str]]] = {}
         """For each member, the log index of the membership that it knew, and the public keys that it last announced."""
@@ -79,11 +76,10 @@ class KeyExchange:
             logger("consensus").info("the new key of this node is registered; restart the node to use it", key=new[0])
         self._broadcast()
 
-    def update(self, now_ns: int) -> None:
-        """Reload the key files once a second, and announce this node's keys if they have changed."""
-        if self._keys is None or now_ns < self._next_reload_ns:
+    def reload(self) -> None:
+        """Reload the key files, and announce this node's keys if they have changed."""
+        if self._keys is None:
             return
-        self._next_reload_ns = now_ns + _RELOAD_INTERVAL_NS
         self._keys.reload()
         if self._local_keys != self._keys.local_keys:
             self._local_keys = self._keys.local_keys

@@ -25,6 +25,7 @@ from vaultdb.runtime.logs import logger
 from vaultdb.versions import Versions
 
 _INTERVAL_NS = 50 * NS_PER_MS
+"""The shortest time between two updates."""
 _BACKOFF_NS = 1_000 * NS_PER_MS
 
 
@@ -48,6 +49,8 @@ class RosterReconciler:
         self._admission = admission
         self._new_cluster_id = new_cluster_id
         self._next_ns = 0
+        self._up_to_date: object = None
+        """The inputs for which the roster was last found to need no update."""
         self._logger = logger("consensus")
 
     def update(self, now_ns: int, roster: Roster) -> None:
@@ -58,14 +61,16 @@ class RosterReconciler:
         raft = self._raft
         if now_ns < self._next_ns or not raft.is_membership_committed or raft.membership.is_joint:
             return
-        self._next_ns = now_ns + _INTERVAL_NS
         if raft.transferring != NOBODY:
             return
         log_ids, new_versions = (
             self._admission.log_ids,
             versions.FIRST if roster.cluster_id else self._common_versions(),
         )
-        disputed = self._reachability.published
+        disputed, keys = self._reachability.published, self._keys.announced
+        inputs = roster, raft.membership, dict(log_ids), disputed, keys
+        if inputs == self._up_to_date:
+            return
         wanted = reconciled(
             roster,
             raft.membership,
@@ -74,10 +79,12 @@ class RosterReconciler:
             self._new_cluster_id,
             new_versions,
             disputed,
-            self._keys.announced,
+            keys,
         )
         if wanted == roster:
+            self._up_to_date = inputs
             return
+        self._next_ns = now_ns + _INTERVAL_NS
         try:
             _, index = raft.propose_membership([], context=render(wanted))
         except (ChangeRefused, Busy) as error:

@@ -6,7 +6,7 @@ each follower.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable
 from statistics import median
 
@@ -23,7 +23,7 @@ class AppendLatencies:
     def __init__(self) -> None:
         self._pending: dict[NodeId, tuple[int, int]] = {}
         """For each follower, the last index and the send time of the append that is being measured."""
-        self._recent_ns: dict[NodeId, deque[int]] = {}
+        self._recent_ns: defaultdict[NodeId, deque[int]] = defaultdict(lambda: deque(maxlen=_SAMPLES))
 
     def sent(self, messages: Iterable[Message], now_ns: int) -> None:
         for message in messages:
@@ -35,7 +35,7 @@ class AppendLatencies:
         index, sent_ns = self._pending.get(response.src, (0, 0))
         if 0 < index <= response.index:
             del self._pending[response.src]
-            self._recent_ns.setdefault(response.src, deque(maxlen=_SAMPLES)).append(now_ns - sent_ns)
+            self._recent_ns[response.src].append(now_ns - sent_ns)
 
     def typical_ms(self, peer: NodeId, now_ns: int) -> float | None:
         """Return the peer's median latency, or the age of the pending append if that is longer.

@@ -14,7 +14,7 @@ because it may have moved, and each of its addresses is tried until one works. I
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
 
 import zmq
@@ -62,7 +62,7 @@ class ConnectionChange(NamedTuple):
 
 
 class _PeerConnection:
-    """The connection to one peer, and the messages that are queued for it until the next flush."""
+    """The connection to one peer."""
 
     def __init__(
         self, context: zmq.Context[Socket], address: PeerAddress, resolved: PeerAddress, curve: CurveKeys | None = None
@@ -83,8 +83,8 @@ class _PeerConnection:
         self.monitor: Socket = self.dealer.get_monitor_socket(events)
         self.fd: int | None = None
         """The file descriptor of the connection, which libzmq owns."""
-        self.outgoing: list[PeerItem] = []
         self.outgoing_bytes = 0
+        """The payload size of the messages that are queued for the peer, not counting the last one."""
 
     def close(self) -> None:
         self.dealer.disable_monitor()
@@ -130,6 +130,8 @@ class PeerBus:
         self._id = node.id
         self._sender: Sender | None = None
         self._links: dict[NodeId, _PeerConnection] = {}
+        self._outgoing: dict[NodeId, list[PeerItem]] = {}
+        """The messages that are queued until the next flush. No list is empty."""
         self._dropped: dict[NodeId, list[PeerItem]] = {}
         self._authenticator = None if keys is None else PeerAuthenticator(context, waiter, keys)
         self.listener = sockets.bind_router(
@@ -177,7 +179,7 @@ class PeerBus:
         return 0 if self._authenticator is None else self._authenticator.refused_total
 
     def authenticate(self, ready: set[Socket | int]) -> None:
-        """Authenticate incoming connections. Call this after every `SocketPoller.wait`, with its result as `ready`."""
+        """Authenticate incoming connections. `ready` is the result of `SocketPoller.wait`."""
         if self._authenticator is not None:
             self._authenticator.handle_requests(ready)
 
@@ -331,6 +333,7 @@ class PeerBus:
 
     def _disconnect(self, peer: NodeId) -> None:
         link = self._links.pop(peer)
+        self._outgoing.pop(peer, None)
         self._waiter.remove(link.monitor)
         del self.monitors[link.monitor]
         self.connected.discard(peer)
@@ -369,12 +372,13 @@ class PeerBus:
                 changes.append(ConnectionChange(peer, is_connected))
         return changes
 
-    def receive(self) -> Iterator[PeerFrame]:
-        """Yield the well-formed messages from peers that are addressed to this node and cluster.
+    def receive(self) -> list[PeerFrame]:
+        """Return the well-formed messages from peers that are addressed to this node and cluster.
 
-        One call yields a limited number of messages, and leaves the rest for the next call.
+        One call returns a limited number of messages, and leaves the rest for the next call.
         """
-        for frames in sockets.drain(self.listener):
+        received = []
+        for frames in self._waiter.drain(self.listener):
             try:
                 frame = peer_format.decode(frames[-1])
             except BadRequest:
@@ -383,26 +387,29 @@ class PeerBus:
             sender = frame.sender
             if sender.cluster != self._cluster or frame.dst != self._id or sender.src == self._id or sender.src < 0:
                 self.malformed_total += 1
-                continue
-
-            yield frame
+            else:
+                received.append(frame)
+        return received
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
         """Queue `item` for `peer` until `flush`. If the peer is disconnected, drop and count it.
 
-        It is sent immediately if the frame is full, or if it needs a frame of its own.
+        It is sent immediately if it needs a frame of its own. If the peer's frame is full, that is sent first.
         """
         if peer not in self.connected:
             self.dropped_total += 1
-            return
-        link = self._links[peer]
-        if type(item) in peer_format.VERSION_INDEPENDENT:
-            self._transmit(peer, link, [item])
-            return
-        link.outgoing.append(item)
-        link.outgoing_bytes += peer_format.payload_bytes(item)
-        if link.outgoing_bytes > limits.APPEND_BYTES_MAX:
-            self._flush(peer, link)
+        elif type(item) in peer_format.VERSION_INDEPENDENT:
+            self._transmit(peer, [item])
+        elif peer not in self._outgoing:
+            self._outgoing[peer], self._links[peer].outgoing_bytes = [item], 0
+        else:
+            link, items = self._links[peer], self._outgoing[peer]
+            link.outgoing_bytes += peer_format.payload_bytes(items[-1])
+            if link.outgoing_bytes > limits.APPEND_BYTES_MAX:
+                self._transmit(peer, items)
+                self._outgoing[peer], link.outgoing_bytes = [item], 0
+            else:
+                items.append(item)
 
     def reply(self, route: bytes, *frames: bytes) -> bool:
         """Send `frames` immediately on the incoming connection with the routing id `route`. Return whether that
@@ -415,21 +422,19 @@ class PeerBus:
         """Send all queued messages. Return, for each peer, those that were dropped because its socket's queue was
         full.
         """
-        if self._resolver.is_resolving or self._probes or len(self.connected) < len(self._addresses):
+        lacks_peers = len(self.connected) < len(self._addresses)
+        if self._resolver.is_resolving or self._probes or (lacks_peers and monotonic_ns() >= self._next_resolve_ns):
             self._refresh_addresses()
-        for peer, link in self._links.items():
-            if link.outgoing:
-                self._flush(peer, link)
+        if self._outgoing:
+            for peer, items in self._outgoing.items():
+                self._transmit(peer, items)
+            self._outgoing = {}
         dropped, self._dropped = self._dropped, {}
         return dropped
 
-    def _flush(self, peer: NodeId, link: _PeerConnection) -> None:
-        items, link.outgoing, link.outgoing_bytes = link.outgoing, [], 0
-        self._transmit(peer, link, items)
-
-    def _transmit(self, peer: NodeId, link: _PeerConnection, items: list[PeerItem]) -> None:
+    def _transmit(self, peer: NodeId, items: list[PeerItem]) -> None:
         assert self._sender is not None
-        if sockets.try_send(link.dealer, peer_format.encode(self._sender, peer, items)):
+        if sockets.try_send(self._links[peer].dealer, peer_format.encode(self._sender, peer, items)):
             self.sent_total += 1
         else:
             self.dropped_total += 1

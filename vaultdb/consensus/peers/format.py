@@ -8,7 +8,7 @@ decides how far the sender is trusted. `version` is the one in use (vaultdb/vers
 every release, so each is sent in a separate frame in the first version: a program that does not know the kind then
 drops no other item.
 
-An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`. The other items are
+An item is an array of its class's tag and its fields. Apart from those of raft/messages.py, the items are
 
     [FORWARD, term, [[instance_id, batch, queued, PROPOSAL], ...]]
         A follower passes its api's proposals to the leader of `term`, which takes them only in that term.
@@ -50,27 +50,15 @@ Every frame is validated. A malformed one is dropped as a whole, and counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple, get_origin, get_type_hints
+from functools import reduce
+from operator import or_
+from typing import Any, get_args
+
+import msgspec
 
 from vaultdb import versions
 from vaultdb.errors import BadRequest
-from vaultdb.raft.messages import KINDS, Append, Entry, InstallSnapshot, Message, NodeId
-from vaultdb.wire.codec import pack, unpack
-
-FORWARD = 32
-FORWARD_ANSWER = 33
-FLOOR = 34
-ADMIN = 35
-ADMIN_ANSWER = 36
-NOTICE = 37
-DURABLE_POSITIONS = 38
-HELLO = 39
-OFFER = 40
-FETCH = 41
-SPACE = 48
-VERSIONS = 49
-PUBLIC_KEYS = 50
+from vaultdb.raft.messages import Append, InstallSnapshot, Message, NodeId, Record
 
 TAKEN_QUEUED = 0
 TAKEN_SYNC = 1
@@ -78,14 +66,8 @@ REFUSED_BUSY = 2
 REFUSED_LEADER = 3
 REFUSED_FULL = 4
 
-Rows = Sequence[Sequence[Any]]
-"""A table inside a message to a peer.
 
-Its rows are tuples when sent and lists when received. _ROW_TYPES has the types of their fields.
-"""
-
-
-class Sender(NamedTuple):
+class Sender(Record, frozen=True):
     """The identity of the process that sends a frame.
 
     `log_id` identifies its log, which ended at (`start_term`, `start_index`) when the process started. `instance_id` is
@@ -102,55 +84,55 @@ class Sender(NamedTuple):
     version: int = versions.FIRST.peers
 
 
-class Forward(NamedTuple):
+class Forward(Record, frozen=True, tag=32):
     term: int
-    proposals: Rows
+    proposals: list[tuple[int, int, bool, bytes]]
 
 
-class ForwardAnswer(NamedTuple):
+class ForwardAnswer(Record, frozen=True, tag=33):
     term: int
-    verdicts: Rows
+    verdicts: list[tuple[int, int, int]]
 
 
-class Floor(NamedTuple):
+class Floor(Record, frozen=True, tag=34):
     term: int
     floor: int
 
 
-class Admin(NamedTuple):
+class Admin(Record, frozen=True, tag=35):
     request: int
     operation: str
     argument: Any
     is_retry: bool
 
 
-class AdminAnswer(NamedTuple):
+class AdminAnswer(Record, frozen=True, tag=36):
     request: int
     ok: bool
     answer: Any
 
 
-class Notice(NamedTuple):
+class Notice(Record, frozen=True, tag=37):
     instance_id: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
     reason: int
     message: str
 
 
-class DurablePositions(NamedTuple):
+class DurablePositions(Record, frozen=True, tag=38):
     term: int
-    rows: Rows
+    rows: list[tuple[int, int, int, int]]
 
 
-class SpaceReport(NamedTuple):
+class SpaceReport(Record, frozen=True, tag=48):
     has_space: bool
 
 
-class Offer(NamedTuple):
+class Offer(Record, frozen=True, tag=40):
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    index: int
     index_term: int
     membership: bytes
     snapshot: str
@@ -158,29 +140,29 @@ class Offer(NamedTuple):
 
     @property
     def message(self) -> InstallSnapshot:
-        return InstallSnapshot(*self[:6])
+        return InstallSnapshot(self.src, self.dst, self.term, self.index, self.index_term, self.membership)
 
 
-class Fetch(NamedTuple):
+class Fetch(Record, frozen=True, tag=41):
     snapshot: str
     file: int
     offset: int
     length: int
 
 
-class Hello(NamedTuple):
+class Hello(Record, frozen=True, tag=39):
     host: str
     port: int
 
 
-class VersionAnnouncement(NamedTuple):
+class VersionAnnouncement(Record, frozen=True, tag=49):
     release: str
-    formats: Rows
+    formats: list[tuple[str, int, int]]
 
 
-class PublicKeys(NamedTuple):
-    index: int  # type: ignore[assignment]  # as in Offer
-    keys: Rows
+class PublicKeys(Record, frozen=True, tag=50):
+    index: int
+    keys: list[tuple[int, str]]
 
 
 PeerItem = (
@@ -207,7 +189,7 @@ Each such message is sent in a frame of its own, in the first version of the for
 """
 
 
-class PeerFrame(NamedTuple):
+class PeerFrame(Record, frozen=True):
     """One decoded message from a peer: its sender, its destination and its items."""
 
     sender: Sender
@@ -215,44 +197,28 @@ class PeerFrame(NamedTuple):
     items: list[PeerItem]
 
 
-_FIELD_TYPES = [tuple(get_origin(hint) or hint for hint in get_type_hints(kind).values()) for kind in KINDS]
-_OTHERS: dict[int, tuple[type[PeerItem], tuple[type, ...]]] = {
-    FORWARD: (Forward, (int, list)),
-    FORWARD_ANSWER: (ForwardAnswer, (int, list)),
-    FLOOR: (Floor, (int, int)),
-    ADMIN: (Admin, (int, str, object, bool)),
-    ADMIN_ANSWER: (AdminAnswer, (int, bool, object)),
-    NOTICE: (Notice, (int, int, int, str)),
-    DURABLE_POSITIONS: (DurablePositions, (int, list)),
-    HELLO: (Hello, (str, int)),
-    SPACE: (SpaceReport, (bool,)),
-    VERSIONS: (VersionAnnouncement, (str, list)),
-    PUBLIC_KEYS: (PublicKeys, (int, list)),
-    OFFER: (Offer, (int, int, int, int, int, bytes, str, dict)),
-    FETCH: (Fetch, (str, int, int, int)),
-}
-"""The class and field types of each kind of peer message other than Raft's own. `object` allows any value."""
-_ROW_TYPES: dict[int, tuple[type, ...]] = {
-    FORWARD: (int, int, bool, bytes),
-    FORWARD_ANSWER: (int, int, int),
-    DURABLE_POSITIONS: (int, int, int, int),
-    VERSIONS: (str, int, int),
-    PUBLIC_KEYS: (int, str),
-}
-"""For each kind of message whose second field is a table, the types of the fields in a row."""
-_ENVELOPE_TYPES = (int, str, str, int, int, int, int, int, int, list)
 _OFFERED_FILE_BYTES = 150
-_ENTRY_TYPES = (int, int, int, bytes)
+_RECEIVED: Any = reduce(or_, (kind for kind in get_args(PeerItem) if kind is not InstallSnapshot))
+_decode = msgspec.msgpack.Decoder(tuple[int, str, str, int, int, int, int, int, int, list[_RECEIVED]]).decode
+_encode = msgspec.msgpack.encode
 
-_NUMBERS: dict[type[PeerItem], int] = {kind: number for number, kind in enumerate(KINDS)}
-_NUMBERS |= {kind: number for number, (kind, _) in _OTHERS.items()}
 
-
-def encode(sender: Sender, dst: NodeId, items: list[PeerItem]) -> bytes:
-    *identity, version = sender
-    if type(items[0]) in VERSION_INDEPENDENT:
-        version = versions.FIRST.peers
-    return pack([version, *identity, dst, [(_NUMBERS[type(item)], *item) for item in items]])
+def encode(me: Sender, dst: NodeId, items: list[PeerItem]) -> bytes:
+    version = versions.FIRST.peers if type(items[0]) in VERSION_INDEPENDENT else me.version
+    return _encode(
+        (
+            version,
+            me.cluster,
+            me.cluster_id,
+            me.src,
+            me.log_id,
+            me.instance_id,
+            me.start_term,
+            me.start_index,
+            dst,
+            items,
+        )
+    )
 
 
 def payload_bytes(item: PeerItem) -> int:
@@ -268,39 +234,12 @@ def payload_bytes(item: PeerItem) -> int:
 
 def decode(frame: bytes) -> PeerFrame:
     """Decode a frame. Raises BadRequest if any part of it is malformed."""
-    envelope = unpack(frame)
-    if not _fits(envelope, _ENVELOPE_TYPES) or not versions.FIRST.peers <= envelope[0] <= versions.NEWEST.peers:
+    try:
+        version, cluster, cluster_id, src, log_id, instance_id, term, index, dst, items = _decode(frame)
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:
+        raise BadRequest(f"received a malformed message from another node: {error}") from error
+    if not versions.FIRST.peers <= version <= versions.NEWEST.peers:
         raise BadRequest(
             "cannot decode a message from another node; check that all nodes run compatible VaultDB releases"
         )
-    return PeerFrame(Sender._make([*envelope[1:8], envelope[0]]), envelope[8], [_item(item) for item in envelope[9]])
-
-
-def _fits(value: Any, types: tuple[type, ...]) -> bool:
-    return isinstance(value, list) and tuple(map(type, value)) == types
-
-
-def _item(item: Any) -> PeerItem:
-    if not isinstance(item, list) or not item or type(item[0]) is not int:
-        raise BadRequest("received a malformed Raft message from another node: the message type is missing")
-    kind, fields = item[0], item[1:]
-    if 0 <= kind < len(KINDS) and KINDS[kind] is not InstallSnapshot and _fits(fields, _FIELD_TYPES[kind]):
-        if KINDS[kind] is Append:
-            fields[-1] = [_entry(entry) for entry in fields[-1]]
-        return KINDS[kind](*fields)
-    if kind in _OTHERS and _fits_other(kind, fields):
-        return _OTHERS[kind][0](*fields)
-    raise BadRequest(f"received a malformed Raft message (type {kind}) from another node")
-
-
-def _fits_other(kind: int, fields: list[Any]) -> bool:
-    types = _OTHERS[kind][1]
-    if object in types and len(fields) == len(types):
-        types = tuple(type(field) if one is object else one for field, one in zip(fields, types, strict=True))
-    return _fits(fields, types) and (kind not in _ROW_TYPES or all(_fits(row, _ROW_TYPES[kind]) for row in fields[1]))
-
-
-def _entry(fields: Any) -> Entry:
-    if not _fits(fields, _ENTRY_TYPES):
-        raise BadRequest("a message from a peer contains a malformed log entry")
-    return Entry(*fields)
+    return PeerFrame(Sender(cluster, cluster_id, src, log_id, instance_id, term, index, version), dst, items)

@@ -6,9 +6,7 @@ from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.peers.addresses import AddressBook, PeerAddress, PeerAddresses
 from vaultdb.raft.messages import NodeId
-from vaultdb.runtime.clock import NS_PER_S
 
-_INTERVAL_NS = NS_PER_S
 UNREACHABLE_MS = 3_000
 """A member is logged as unreachable after this long. A restart takes less."""
 
@@ -19,7 +17,6 @@ class Reachability:
     def __init__(self, addresses: AddressBook, peers: Peers) -> None:
         self._addresses = addresses
         self._peers = peers
-        self._next_ns = 0
         self._unreachable_condition = LoggedCondition(
             "a member cannot be reached", "a member is reachable again or was removed", grace_ms=UNREACHABLE_MS
         )
@@ -43,9 +40,7 @@ class Reachability:
         return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 
     def update(self, now_ns: int) -> None:
-        if now_ns < self._next_ns:
-            return
-        self._next_ns = now_ns + _INTERVAL_NS
+        """Log the members that are unreachable or misconfigured. Call this once a second."""
         members = self._addresses.members
         for node, addresses in members.items():
             is_absent = node not in self._peers.connected

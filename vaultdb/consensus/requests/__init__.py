@@ -1,5 +1,6 @@
 """Writes and reads of the api process.
 
+proposer.py                  what happens to the waiting writes, and when the next entry is due
 router.py, proposals.py      proposing, forwarding and retrying writes
 group_commit.py              waiting for more proposals, so that they share an entry
 queued_writes.py             asynchronous writes, which are acknowledged first and then collected into an entry

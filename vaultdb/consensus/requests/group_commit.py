@@ -73,7 +73,7 @@ class GroupCommit:
         """The average duration of those iterations of the event loop in which the leader appends an entry."""
         self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
         """The log index and a summary of the proposals of each recent entry that is not committed yet."""
-        self._expected = 0
+        self.expected = 0
         """The number of nodes whose proposals the leader waits for."""
         self._expected_until_ns = 0
         self._waits_until_ns = 0
@@ -84,25 +84,25 @@ class GroupCommit:
         """Return whether the leader should wait for more proposals before it appends these.
 
         Each is given as (id of the proposing node, whether it is asynchronous, payload). Call this in every iteration
-        of the event loop.
+        of the event loop while proposals are waiting or `expected` is not 0.
         """
-        if not proposals and not self._expected:
+        if not proposals and not self.expected:
             self.wakes_at_ns = None
             return False
         group, wait_ns = group_of(proposals), min(_WAIT_FACTOR * self._entry_ns, WAIT_NS_MAX)
         origins = self._active_origins(group, commit_index)
-        if origins >= self._expected or now_ns >= self._expected_until_ns:
-            self._expected, self._expected_until_ns = origins, now_ns + 2 * wait_ns
+        if origins >= self.expected or now_ns >= self._expected_until_ns:
+            self.expected, self._expected_until_ns = origins, now_ns + 2 * wait_ns
         if self.wakes_at_ns is None:
             self._waits_until_ns = now_ns + wait_ns
         until_ns = min(self._waits_until_ns, self._expected_until_ns)
         may_wait = wait_ns >= _WAIT_NS_MIN and not group.is_urgent and now_ns < until_ns
-        waits = may_wait and 0 < len(group.origins) < self._expected
+        waits = may_wait and 0 < len(group.origins) < self.expected
         self.wakes_at_ns = until_ns if waits else None
         return waits
 
-    def proposed(self, proposals: Sequence[tuple[NodeId, bool, bytes]], index: int) -> None:
-        self._uncommitted.append((index, group_of(proposals)))
+    def proposed(self, group: ProposalGroup, index: int) -> None:
+        self._uncommitted.append((index, group))
 
     def record_duration(self, turn_ns: int) -> None:
         """Record how long the event loop took to append an entry, including the sync if the loop did that itself."""
@@ -110,7 +110,7 @@ class GroupCommit:
 
     def leadership_changed(self) -> None:
         self._uncommitted.clear()
-        self._expected, self.wakes_at_ns = 0, None
+        self.expected, self.wakes_at_ns = 0, None
 
     def _active_origins(self, waiting: ProposalGroup, commit_index: int) -> int:
         """Return the number of nodes with waiting or uncommitted proposals.

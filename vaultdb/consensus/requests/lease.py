@@ -13,9 +13,8 @@ from vaultdb.consensus.interfaces import WriteSet
 from vaultdb.consensus.log.loop_writer import FAST_NS
 from vaultdb.consensus.members.admission import Admission
 from vaultdb.errors import BadRequest
-from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.messages import COMMAND, Entry
 from vaultdb.raft.node import RaftNode
-from vaultdb.raft.state import Role
 from vaultdb.versions import PEERS_WITH_READ_LEASES
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
@@ -29,7 +28,7 @@ class LeasePublisher:
         self._admission = admission
         self._shared = shared
         self._write_set = write_set
-        self._marks_keys = False
+        self._is_wanted = self._marks_keys = False
         self._is_disk_slow = False
         self.is_held = False
         if shared is not None:
@@ -41,19 +40,21 @@ class LeasePublisher:
         The holder of a read lease must confirm each entry to the leader. If syncs are fast, the normal acknowledgement
         after the sync serves as that confirmation, which saves a message for each entry.
         """
-        self._is_disk_slow = took_ns > FAST_NS
+        if self._is_disk_slow != (took_ns > FAST_NS):
+            self._is_disk_slow = not self._is_disk_slow
+            self._tell_core()
 
     def update(self, now_us: int) -> None:
         """Tell the Raft core whether this node needs a lease to serve reads. Until the cluster uses a message format
         that supports read leases, only the leader gets a lease.
         """
         if self._shared is not None:
-            is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
-            self._marks_keys = is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
-            self._raft.want_lease(
-                self._marks_keys or (is_wanted and self._raft.role is Role.LEADER),
-                confirm_on_receipt=self._is_disk_slow,
-            )
+            self._is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
+            self._marks_keys = self._is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
+            self._tell_core()
+
+    def _tell_core(self) -> None:
+        self._raft.want_lease(self._is_wanted, as_follower=self._marks_keys, confirm_on_receipt=self._is_disk_slow)
 
     def publish(self) -> None:
         """Write the current state of the lease to the memory shared with the api process.
@@ -79,7 +80,7 @@ class LeasePublisher:
         determined.
         """
         for entry in entries:
-            if entry.kind != EntryKind.COMMAND:
+            if entry.kind != COMMAND:
                 continue
             for _, _, _, proposal in unpack(entry.payload)[1]:
                 try:

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.messages import COMMAND, Entry
 from vaultdb.raft.state import LogReader
 from vaultdb.runtime.clock import NS_PER_MS
 
@@ -54,13 +54,13 @@ class LogTime:
     leader must append an empty entry. A new instance is created when a snapshot resets the log.
 
     The clock counts on from the last timestamp that it learned from another leader's entry or from storage. A leader's
-    own entries update only `_newest`, the newest COMMAND entry that may still be in the log. Counting on from them
+    own entries update only the record of the newest COMMAND entry that may still be in the log. Counting on from them
     would make the clock run slow, because timestamps are rounded down to milliseconds.
     """
 
     def __init__(self, newest: StampedEntry = NO_ENTRY) -> None:
         """`newest` is the newest COMMAND entry in the log when the process starts."""
-        self._newest = newest
+        self._newest_index, self._newest_ms = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
         """The point from which this clock counts, as (timestamp in ms, local time in ns at which that timestamp was
@@ -95,7 +95,7 @@ class LogTime:
         pending_ms, self._pending_ms = self._pending_ms, None
         if pending_ms is None:
             return
-        if self._base is None or pending_ms > max(self._newest.stamp_ms, self._base[0]):
+        if self._base is None or pending_ms > max(self._newest_ms, self._base[0]):
             self._begin(pending_ms or wall_ms, now_ns)
 
     def appended(self, entries: Sequence[Entry], leader_term: int, now_ns: int) -> None:
@@ -105,14 +105,16 @@ class LogTime:
         """
         if not entries:
             return
-        before = entries[0].index - 1
-        self._mark_index = min(self._mark_index, before)
-        self._newest = StampedEntry(min(self._newest.index, before), self._newest.stamp_ms)
+        first = entries[0].index
+        if self._mark_index >= first:
+            self._mark_index = first - 1
+        if self._newest_index >= first:
+            self._newest_index = first - 1
         for entry in reversed(entries):
-            if entry.kind == EntryKind.COMMAND and (stamp_ms := stamp_of(entry.payload)):
+            if entry.kind == COMMAND and (stamp_ms := stamp_of(entry.payload)):
                 if entry.term != leader_term:
                     self._begin(stamp_ms, now_ns)
-                self._newest, self._newest_ns = StampedEntry(entry.index, stamp_ms), now_ns
+                self._newest_index, self._newest_ms, self._newest_ns = entry.index, stamp_ms, now_ns
                 return
 
     def marked(self, index: int) -> None:
@@ -130,7 +132,7 @@ class LogTime:
         """Return the timestamp for a new entry. It is never below that of an earlier entry. `is_known` must be true."""
         assert self._base is not None
         base_ms, base_ns = self._base
-        return max(self._newest.stamp_ms, base_ms + (now_ns - base_ns) // NS_PER_MS)
+        return max(self._newest_ms, base_ms + (now_ns - base_ns) // NS_PER_MS)
 
     def due_ns(self) -> int | None:
         """Return the time, possibly in the past, at which an idle leader should append an empty entry.
@@ -143,8 +145,8 @@ class LogTime:
         if self._base is None or not self._next_due_ms or self._mark_index > self._applied_index:
             return None
         base_ms, base_ns = self._base
-        if self._newest.stamp_ms >= self._next_due_ms:
-            return base_ns if self._newest.index <= self._applied_index else None
+        if self._newest_ms >= self._next_due_ms:
+            return base_ns if self._newest_index <= self._applied_index else None
         due_ns = base_ns + (self._next_due_ms - base_ms) * NS_PER_MS
         return min(due_ns, self._newest_ns + MARK_INTERVAL_MS * NS_PER_MS)
 
@@ -157,7 +159,7 @@ def newest_command(log: LogReader, base_index: int, last_index: int) -> StampedE
     """Return the newest COMMAND entry in (base_index, last_index], or NO_ENTRY if there is none near the end."""
     for index in range(last_index, max(base_index, last_index - _LOOK_BACK_ENTRIES), -1):
         entry = log.entries(index, index, 1)[0]
-        if entry.kind == EntryKind.COMMAND:
+        if entry.kind == COMMAND:
             return StampedEntry(index, stamp_of(entry.payload))
     return NO_ENTRY
 

@@ -81,6 +81,10 @@ class ProposalTable:
         return len(self._all)
 
     @property
+    def has_parked(self) -> bool:
+        return bool(self._parked)
+
+    @property
     def parked_bytes(self) -> int:
         return self._parked_bytes
 

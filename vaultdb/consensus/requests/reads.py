@@ -116,6 +116,10 @@ class PendingReads:
         self._is_refresh_wanted = not self._in_flight
 
     @property
+    def is_idle(self) -> bool:
+        return not (self._waiting or self._in_flight or self._is_refresh_wanted)
+
+    @property
     def wants_context(self) -> bool:
         return (bool(self._waiting) or self._is_refresh_wanted) and len(self._in_flight) < _CONTEXTS_MAX
 
@@ -176,6 +180,8 @@ class ReadIndexService:
         self._arrived: list[ReadIndexRequest] = []
         """The new requests with bounded staleness. They are checked in `update`, which knows the current time."""
         self._confirmed: ConfirmedIndex | None = None
+        self.has_work = False
+        """Whether `update` must be called. It is set by a request, and stays set until nothing is pending."""
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -183,6 +189,7 @@ class ReadIndexService:
     def add(
         self, instance_id: int, batch: int, deadline_ns: int, now_ns: int, max_staleness_ms: int = _LINEARIZABLE
     ) -> None:
+        self.has_work = True
         if max_staleness_ms >= 0 and len(self._arrived) < limits.READS_WAITING_MAX:
             self._arrived.append(ReadIndexRequest(instance_id, batch, deadline_ns, max_staleness_ms))
         else:
@@ -199,6 +206,7 @@ class ReadIndexService:
             self._answer_bounded(now_ns, boot_ns, may_request=may_request)
         if may_request and self._pending.wants_context:
             self._request_index(now_ns, boot_ns)
+        self.has_work = not self._pending.is_idle
 
     def leadership_changed(self) -> None:
         self._pending.requeue()

@@ -10,6 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+import msgspec
+
 from vaultdb import limits
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.peers.format import (
@@ -22,18 +24,18 @@ from vaultdb.consensus.peers.format import (
     ForwardAnswer,
     PeerItem,
 )
-from vaultdb.consensus.requests.group_commit import GroupCommit
+from vaultdb.consensus.requests.group_commit import GroupCommit, group_of
 from vaultdb.consensus.requests.proposals import PendingProposal, ProposalTable, RoutedProposal
 from vaultdb.consensus.requests.queued_writes import QueuedWrites
 from vaultdb.consensus.requests.replies import ApiReplies
 from vaultdb.consensus.requests.write_latency import WriteLatencies
 from vaultdb.errors import Busy, InsufficientStorage, Rejected, Unavailable
-from vaultdb.raft.messages import Entry, EntryKind, NodeId
+from vaultdb.raft.messages import COMMAND, Entry, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import unpack
 
 _PAUSE_NS = 100 * NS_PER_MS
 """How long forwarding pauses after the leader has said that it cannot take proposals.
@@ -82,7 +84,7 @@ class ProposalRouter:
         self._forwarded: deque[RoutedProposal] = deque()
         self._observed_index = raft.commit_index
         """The index up to which committed entries have been searched for this node's proposals."""
-        self._observed_term = 0
+        self.observed_term = 0
         self._queued = QueuedWrites()
         self.is_stopping = False
         self._pause = (0, 0)
@@ -92,6 +94,13 @@ class ProposalRouter:
 
     def __len__(self) -> int:
         return len(self._proposals)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether proposals are waiting to be appended or forwarded, or group commit is expecting more."""
+        return bool(
+            self._proposals.has_parked or self._forwarded or self._queued.collected or self.group_commit.expected
+        )
 
     @property
     def resent_total(self) -> int:
@@ -107,7 +116,7 @@ class ProposalRouter:
         """Whether an earlier leader may have lost asynchronous writes of this node. Newer proposals must then wait for
         the first commit of the current term, or else the resent writes would overwrite them.
         """
-        return self._observed_term < self._raft.term and self._proposals.has_queued_before(self._raft.term)
+        return self.observed_term < self._raft.term and self._proposals.has_queued_before(self._raft.term)
 
     # Input.
 
@@ -147,7 +156,7 @@ class ProposalRouter:
                 for instance_id, batch, _, _ in item.proposals:
                     self._proposals.refused((instance_id, batch), item.term)
 
-    # Routing. The driver chooses one of these actions in every iteration.
+    # Routing. `Proposer` chooses one of these actions in every iteration while `has_work` is true.
 
     def collect(self, boot_ns: int) -> bool:
         """Acknowledge and collect the waiting proposals, if they are all asynchronous and there is time and room for
@@ -195,7 +204,7 @@ class ProposalRouter:
         """
         entries_before = self.entries_total
         self._refuse_outdated()
-        while self._forwarded or self._proposals.parked(1):
+        while self._forwarded or self._proposals.has_parked:
             if not self._propose_entry(time):
                 break
             self._refuse_outdated()
@@ -240,7 +249,8 @@ class ProposalRouter:
         term, until_ns = self._pause
         if (self._raft.term == term and now_ns < until_ns) or self.may_have_to_resend:
             return
-        while batch := self._proposals.parked(limits.ENTRY_BATCH_BYTES):
+        while self._proposals.has_parked:
+            batch = self._proposals.parked(limits.ENTRY_BATCH_BYTES)
             proposals = [(*proposal.key, proposal.queued, proposal.payload) for proposal in batch]
             self._peers.send(self._raft.leader, Forward(self._raft.term, proposals))
             self._sent(batch)
@@ -280,10 +290,11 @@ class ProposalRouter:
         routed = self._queued.collected + new
         _, index = self._raft.propose([_entry(time, routed)], is_admitted=not new)
         self.entries_total += 1
-        self.group_commit.proposed([(one.origin, one.queued, one.payload) for one in routed], index)
-        for origin in {proposal.origin for proposal in routed} - {self._id}:
+        group = group_of([(one.origin, one.queued, one.payload) for one in routed])
+        self.group_commit.proposed(group, index)
+        for origin in group.origins - {self._id}:
             self._raft.await_commit(origin)
-        self._write_latencies.proposed(index, (proposal.payload for proposal in routed))
+        self._write_latencies.proposed(index, group.commands)
         room_bytes, acknowledged_bytes = self._queue_room_bytes(), 0
         for proposal in new:
             if proposal.queued:
@@ -356,10 +367,10 @@ class ProposalRouter:
         has_local = False
         while self._observed_index < commit_index:
             for entry in entries(self._observed_index + 1, limits.APPEND_BYTES_MAX):
-                if entry.term > self._observed_term:
-                    self._observed_term = entry.term
+                if entry.term > self.observed_term:
+                    self.observed_term = entry.term
                     self._proposals.term_committed(entry.term, now_ns)
-                if entry.kind == EntryKind.COMMAND:
+                if entry.kind == COMMAND:
                     for origin, instance_id, batch, _ in unpack(entry.payload)[1]:
                         if origin == self._id:
                             self._proposals.remove((instance_id, batch))
@@ -381,7 +392,7 @@ class ProposalRouter:
         The proposals that were sent up to that term may be in the snapshot, so they are dropped without a reply.
         """
         self._observed_index = max(self._observed_index, index)
-        self._observed_term = max(self._observed_term, term)
+        self.observed_term = max(self.observed_term, term)
         self._proposals.forget_sent(term)
 
     def expire(self, now_ns: int, unavailable_reason: Callable[[], str]) -> None:
@@ -392,4 +403,4 @@ class ProposalRouter:
 def _entry(time: EntryTime, routed: list[RoutedProposal]) -> bytes:
     _, stamp_ms, behind_ms = time
     proposals = [(one.origin, one.instance_id, one.batch, one.payload) for one in routed]
-    return pack([stamp_ms, proposals] if behind_ms is None else [stamp_ms, proposals, behind_ms])
+    return msgspec.msgpack.encode([stamp_ms, proposals] if behind_ms is None else [stamp_ms, proposals, behind_ms])

@@ -52,9 +52,9 @@ class WriteLatencies:
                 waited_ns = max(0, now_ns - (proposal.deadline_ns - self._timeout_ns))
                 self._queued.observe(waited_ns, array_length(proposal.payload))
 
-    def proposed(self, index: int, payloads: Iterable[bytes]) -> None:
-        """Start timing the entry at `index`, which this leader has appended with `payloads`."""
-        entry = _ProposedEntry(index, self._clock(), sum(map(array_length, payloads)))
+    def proposed(self, index: int, writes: int) -> None:
+        """Start timing the entry at `index`, which this leader has appended with this number of writes."""
+        entry = _ProposedEntry(index, self._clock(), writes)
         self._unsynced.append(entry)
         self._uncommitted.append(entry)
 

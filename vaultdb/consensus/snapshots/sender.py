@@ -20,6 +20,8 @@ from itertools import accumulate, count
 from pathlib import Path
 from typing import Any, Protocol
 
+from msgspec import structs
+
 from vaultdb import limits
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.log.wal import WriteAheadLog
@@ -180,9 +182,7 @@ class SnapshotSender:
             self._assign(usable, peer)
         elif self._pending is not None:
             self._pending.peers.add(peer)
-        elif (
-            self._storage.next_index is None or self._now() < self._not_before_ns or not self._request_checkpoint(peer)
-        ):
+        elif not self._storage.is_subscribed or self._now() < self._not_before_ns or not self._request_checkpoint(peer):
             return False
         return True
 
@@ -191,7 +191,8 @@ class SnapshotSender:
             if found.manifest.index == message.index and message.dst in found.receivers:
                 if message.dst not in self._peers.connected:
                     return False
-                self._peers.send(message.dst, Offer(*message, found.name, found.manifest.document()))
+                fields = (*structs.astuple(message), found.name, found.manifest.document())
+                self._peers.send(message.dst, Offer(*fields))
                 self.offers_total += 1
                 self._logger.info(
                     "offering a snapshot",

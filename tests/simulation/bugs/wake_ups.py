@@ -1,0 +1,23 @@
+"""Planted bugs in which an event does not wake the component that it concerns."""
+
+from __future__ import annotations
+
+from tests.simulation.bugs.planting import Patches, bug
+from vaultdb.consensus.dispatcher import Dispatcher
+from vaultdb.consensus.housekeeping import Housekeeping
+from vaultdb.raft.replication import Replication
+
+
+@bug(seeds=50, symptom="sleeps although it could send")
+def an_acknowledgement_does_not_reopen_the_window(patches: Patches) -> None:
+    patches.edit(Replication, "accepted", " or progress.next_index <= log.last_index", "")
+
+
+@bug(seeds=50, symptom="sleeps although a request must time out")
+def a_waiting_proposal_sets_no_timer(patches: Patches) -> None:
+    patches.edit(Housekeeping, "run", "len(parts.router) > 0", "False")
+
+
+@bug(seeds=50, symptom="sleeps although a key must expire")
+def a_new_expiry_time_sets_no_timer(patches: Patches) -> None:
+    patches.edit(Dispatcher, "_applied", "parts.proposer.due_ns = 0", "pass")
