@@ -95,7 +95,7 @@ class SendingNode(Node):
         super().__init__(config, SENDER)
         self.raft = SimpleNamespace(role=Role.LEADER, progress={RECEIVER: SimpleNamespace(match_index=0)})
         self.log = SimpleNamespace(base_index=0)
-        self.storage = SimpleNamespace(applied_index=0, next_index=1)
+        self.storage = SimpleNamespace(applied_index=0, is_subscribed=True)
         self.now_ns = monotonic_ns()
         self.created: list[tuple[NodeId, int]] = []
         self.failed: list[NodeId] = []

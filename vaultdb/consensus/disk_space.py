@@ -17,8 +17,8 @@ If the leader's disk is full too, or those of too many voters, nothing new is pr
 entries, and cannot answer linearizable reads without them. So it accepts them down to 1/16 of the reserve, in portions
 that leave an equal share for every other member, since all members may share this disk.
 
-Everything else keeps working. The node stops counting as full at 5/4 of the reserve. Nodes repeat their report every
-second, because one can get lost.
+Everything else keeps working. The node stops counting as full at 5/4 of the reserve. Nodes repeat their report, because
+one can get lost: every second once the disk has been full, and until then every ten seconds.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 
 _INTERVAL_NS = 100 * NS_PER_MS
 _REPORT_INTERVAL_NS = 1_000 * NS_PER_MS
+_QUIET_REPORT_INTERVAL_NS = 10_000 * NS_PER_MS
 _BEHIND_AFTER_NS = 1_000 * NS_PER_MS
 """A node counts as behind once its full disk has made it drop the leader's entries for this long.
 
@@ -47,7 +48,7 @@ in the cluster, and in that case it accepts the few entries that it lacks.
 
 
 class DiskSpaceMonitor:
-    """Checks the free space ten times a second. Reports to the peers every second, and immediately after a change."""
+    """Checks the free space ten times a second. Reports to the peers periodically, and immediately after a change."""
 
     def __init__(self, me: NodeId, disk: Disk, peers: Peers, reserve_bytes: int) -> None:
         self._me = me
@@ -56,6 +57,7 @@ class DiskSpaceMonitor:
         self._reserve_bytes = reserve_bytes
         self._full: set[NodeId] = set()
         self._next_ns = self._next_report_ns = 0
+        self._report_interval_ns = _QUIET_REPORT_INTERVAL_NS
         self.refuses_commands = self._refuses_earlier_terms = False
         self._spare_bytes = 0
         """The bytes of entries that this node may still accept despite its full disk, until the next check of the free
@@ -102,7 +104,7 @@ class DiskSpaceMonitor:
         self._apply_limits()
         self._full_condition.report(self.is_full, now_ns, free_bytes=self.free_bytes, reserve_bytes=self._reserve_bytes)
         if self.is_full != was_full or now_ns >= self._next_report_ns:
-            self._next_report_ns = now_ns + _REPORT_INTERVAL_NS
+            self._next_report_ns = now_ns + self._report_interval_ns
             for peer in self._peers.connected:
                 self.report_to(peer)
 
@@ -182,6 +184,7 @@ class DiskSpaceMonitor:
         free_bytes, reserve_bytes = self.free_bytes, self._reserve_bytes
         if free_bytes < reserve_bytes:
             self._full.add(self._me)
+            self._report_interval_ns = _REPORT_INTERVAL_NS
         elif free_bytes >= reserve_bytes + reserve_bytes // 4:
             self._full.discard(self._me)
         self.refuses_commands = self.is_full and free_bytes < reserve_bytes // 2

@@ -79,12 +79,8 @@ class Driver:
     def _send_and_apply(self, now_ns: int, boot_ns: int) -> None:
         """Process the core's Readys, pass the committed entries to storage, and send all messages to the peers."""
         parts, raft = self.parts, self.parts.raft
-        has_ready = raft.has_ready()
-        if not has_ready:
-            parts.lease.publish()  # The renewal of a lease causes no Ready.
-        while has_ready:
+        while raft.has_ready():
             self._process_ready(raft.ready(), now_ns, boot_ns)
-            has_ready = raft.has_ready()
         parts.apply_pacer.pump(self._commit_index, raft.entries, boot_ns)
         if parts.addresses.is_changed:
             parts.members.connect()

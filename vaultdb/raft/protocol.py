@@ -72,7 +72,7 @@ class Protocol:
         self.role = Role.FOLLOWER
         self._handlers = HANDLERS[self.role]
         self.has_new_state = True
-        """Whether the term, the vote, the role or the leader may have changed since the last Ready."""
+        """Whether the term, the vote, the role, the leader or the read lease may have changed since the last Ready."""
         self.leader: NodeId = NOBODY
         may_have_promised = (config.bound_at_start or config.lease_us > 0) and log.stable_index > 0
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
@@ -591,6 +591,7 @@ class Protocol:
 
     def on_lease_grant(self, grant: LeaseGrant) -> None:
         self.held.on_grant(grant)
+        self.has_new_state = True
 
     def on_lease_confirmation(self, confirmation: LeaseConfirmation) -> None:
         if self.replication is not None and self.replication.grants.confirmed(confirmation.src, confirmation.index):

@@ -177,7 +177,9 @@ class Replication:
     def _count_promises(self) -> None:
         promised = {peer: progress.lease_until_us for peer, progress in self.progress.items()}
         promised[self._config.id] = UNLIMITED
-        self.promised_us = joint_committed_index(self._voter_sets, promised)
+        before, self.promised_us = self.promised_us, joint_committed_index(self._voter_sets, promised)
+        if self.promised_us != before:
+            self.has_work = True  # The driver publishes the lease with the next Ready.
 
     # Sending.
 

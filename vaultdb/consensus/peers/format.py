@@ -29,7 +29,7 @@ An item is an array of its class's tag and its fields. Apart from those of raft/
         From a leader: up to which position each member's log is known to be durable
         (consensus/members/durable_positions.py).
     [SPACE, has_space]
-        Whether the sender's disk has space left; sent on every new connection, after a change and every second.
+        Whether the sender's disk has space left; sent on every new connection, after a change and periodically.
     [OFFER, src, dst, term, index, index_term, membership, snapshot, manifest]
         A leader's InstallSnapshot, which is only sent in this form. The snapshot is on the sender's disk, is
         described by its manifest (vaultdb/runtime/checkpoint.py), and is fetched under the name `snapshot`.
