@@ -12,8 +12,9 @@
     │   ├── NotAcceptable     406  the stored value has no such representation
     │   ├── BodyTimeout       408  the request did not arrive in time
     │   ├── ChangeRefused     409  a membership change or leadership transfer is not possible now
-    │   ├── Conflict          409  the current state does not allow the command (each subclass has its own code)
+    │   ├── Conflict          409  the current state does not allow the command
     │   │   ├── OutOfRange, NotANumber, LeaseExists, LeaseFull, SessionExists, SequenceNotOpen
+    │   │   ├── Contended     ---  client only: a transaction function met conflicts until its timeout
     │   │   └── Taken, Lost   ---  client only: another owner holds the lock, or it is no longer held
     │   ├── LeaseNotFound     404  no such lease, or it has expired
     │   ├── Gone              410  the session, cursor or revision that the request refers to no longer exists
@@ -205,6 +206,12 @@ class SessionExists(Conflict):
 
 class SequenceNotOpen(Conflict):
     code = "sequence_not_open"
+
+
+class Contended(Conflict):
+    """Raised by the client when other writes keep invalidating a transaction function until its timeout. Nothing was
+    written, so the call can be repeated. Its `code` is that of Conflict.
+    """
 
 
 class Taken(Conflict):

@@ -57,6 +57,8 @@ def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator
             return
     for part in was:
         name, _, default = part.partition("=")
+        if default == "None" and repr(signature.parameters[name].default) == "UNBOUNDED":
+            continue  # This default means what None does, but lets the client warn about an explicit None.
         if default and signature.parameters[name].default != ast.literal_eval(default):
             yield f"{where}: the default of {name} is {signature.parameters[name].default!r}, and was {default}"
 

@@ -135,7 +135,7 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-def __getattr__(name: str) -> Any:
+def _load(name: str) -> Any:
     for module, names in _MODULES.items():
         if name in names:
             try:
@@ -146,3 +146,7 @@ def __getattr__(name: str) -> Any:
                 raise ModuleNotFoundError(_missing_package_message(error.name), name=error.name) from None
             return found
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+if not TYPE_CHECKING:  # A type checker that saw this would accept any misspelt name.
+    __getattr__ = _load
