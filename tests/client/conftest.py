@@ -64,6 +64,11 @@ def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
     real node over HTTP only, a real node over the native (Redis protocol) port wherever possible, and an in-memory
     node.
     """
+    yield from connect(request, monkeypatch)
+
+
+def connect(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """Implement a `client` fixture."""
     # On a busy machine, a short attempt would time out, and the client would then switch to the other port.
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MIN", PATIENCE_S)
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MAX", PATIENCE_S)
@@ -74,14 +79,14 @@ def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
         with Client(address) as blocking:
             set_ports(blocking)
             if way == "native":
-                use_transport(blocking, NativeOnlyPool())
+                use_transport(blocking, NativeOnlyPool(blocking._transport._trust, blocking._transport._login))
             yield blocking
         return
     loop = asyncio.new_event_loop()
     client = AsyncClient(address)
     set_ports(client)
     if way == "native":
-        use_transport(client, AsyncNativeOnlyPool())
+        use_transport(client, AsyncNativeOnlyPool(client._transport._trust, client._transport._login))
     driven = SyncAdapter(client, loop)
     yield driven
     driven.close()

@@ -54,14 +54,14 @@ def test_flush_and_the_end_of_the_block_wait_for_the_commit(client: Any) -> None
 
 def test_values_are_encoded_at_once_and_expire(any_client: Any, memory_node: MemoryNode) -> None:
     documents, quote = any_client.using(codec=JSON), {"bid": 1}
-    with documents.feed(ttl_s=2) as feed:
+    with documents.feed(ttl_s=DELAY_S) as feed:
         feed.put("a", quote)
         quote["bid"] = 2
         for key, value in (("", 1), ("a", object()), ("a", "x" * limits.VALUE_BYTES_MAX)):
             with pytest.raises((BadRequest, TooLarge)):
                 feed.put(key, value)
     assert documents.get("a") == {"bid": 1}
-    memory_node.advance(3)
+    memory_node.advance(DELAY_S + 1)
     assert documents.get("a") is None
 
 
@@ -97,8 +97,11 @@ def test_an_outage_keeps_only_the_latest_values(any_client: Any, memory_node: Me
     assert any_client.get("a") == b"999"
 
 
-def test_overdue_values_are_dropped(any_client: Any, memory_node: MemoryNode, caplog: pytest.LogCaptureFixture) -> None:
-    with any_client.feed(max_delay_s=DELAY_S) as feed, memory_node.unavailable():
+@pytest.mark.parametrize("option", ["ttl_s", "max_delay_s"])
+def test_overdue_values_are_dropped(
+    any_client: Any, memory_node: MemoryNode, caplog: pytest.LogCaptureFixture, option: str
+) -> None:
+    with any_client.feed(**{option: DELAY_S}) as feed, memory_node.unavailable():
         feed.put("old", b"1")
         feed.put("renewed", b"1")
         memory_node.advance(DELAY_S)
@@ -131,6 +134,47 @@ def test_a_retry_leaves_out_overdue_and_replaced_values(memory_node: MemoryNode,
         await network.deliver_delayed()
         assert batches(network)[1:] == [(await client.snapshot("q/")).values] == [{"q/kept": b"1", "q/replaced": b"2"}]
         assert counts(feed) == {"written": 2, "replaced": 1, "dropped": 1}
+
+    play(memory_node.address, scenario)
+
+
+def test_a_batch_is_overdue_as_soon_as_its_oldest_value_is(memory_node: MemoryNode) -> None:
+    """Planted bug: the batch has the deadline of its newest value."""
+
+    async def scenario(client: AsyncClient[bytes], network: Network) -> None:
+        release = network.hold_next(Busy("limited"))
+        async with client.feed(max_delay_s=DELAY_S) as feed:
+            feed.put("q/old", b"1")
+            memory_node.advance(DELAY_S / 2)
+            feed.put("q/new", b"1")
+            await until(lambda: network.sent)
+            memory_node.advance(DELAY_S / 2)
+            release.set()
+        assert (await client.snapshot("q/")).values == {"q/new": b"1"}
+
+    play(memory_node.address, scenario)
+
+
+def test_a_deletion_is_ordered_like_a_put_and_is_never_dropped(any_client: Any, memory_node: MemoryNode) -> None:
+    any_client.put_many(dict.fromkeys("abc", b"0"))
+    with any_client.feed(max_delay_s=DELAY_S) as feed, memory_node.unavailable():
+        for key in "abc":
+            feed.put(key, b"1")
+            feed.delete(key)
+        feed.put("b", b"overdue")
+        memory_node.advance(DELAY_S)
+        feed.put("c", b"2")
+    assert (any_client.snapshot().values, feed.pending) == ({"c": b"2"}, 0)
+
+
+def test_a_feed_deletes_more_than_a_transaction_may_read(memory_node: MemoryNode) -> None:
+    async def scenario(client: AsyncClient[bytes], _: Network) -> None:
+        for number in range(18):
+            await client.put(f"q/{number}", bytes(limits.VALUE_BYTES_MAX))
+        async with client.feed() as feed:
+            for number in range(18):
+                feed.delete(f"q/{number}")
+        assert not (await client.snapshot("q/")).values
 
     play(memory_node.address, scenario)
 

@@ -97,7 +97,7 @@ def test_a_forked_child_does_not_release_its_parents_lock_or_watch(address: str)
             try:
                 is_right = next(changes).changes == {"n": b"1"} and not lock.is_held
                 changes.close()
-                client._run(lock.release())
+                lock.release()
             finally:
                 os._exit(0 if is_right else 1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0

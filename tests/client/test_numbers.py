@@ -110,3 +110,19 @@ def test_decimal_increments_are_exact_in_every_kind_of_call(client: Any) -> None
     for invalid in (0.5, "0.5", Decimal("NaN"), Decimal("1e999999"), Decimal("0e-999999")):
         with pytest.raises(BadRequest):
             client.increment("position", invalid)
+
+
+def test_a_decimal_codec_adds_whole_amounts_to_fractions(client: Any) -> None:
+    for codec in (DECIMAL, DECIMAL_JSON, OWN_DECIMAL):
+        other = client.using(codec=codec)
+        for start in (187, Decimal("187.50")):
+            other.put("position", start)
+            other.transact(lambda tx: tx.increment("position"))
+            with other.batch() as batch:
+                pending = batch.increment("position")
+            sums = [pending.value, other.increment("position")]
+            sums += client.txn(then=Key("position", codec=codec).increment(max=999)).results
+            assert repr(sums) == repr([start + 2, start + 3, start + 4])
+            with pytest.raises(OutOfRange) as raised:
+                other.increment("position", 10, max=200)
+            assert (raised.value.about["by"], raised.value.about["max"]) == (10, 200)

@@ -142,8 +142,8 @@ def test_reads_are_checked_again_if_the_history_has_lost_their_revision() -> Non
         def function(tx: Transaction[Any]) -> Any:
             first = tx.get("a")
             for number in islice(changes, 20):
-                client.put_many({"a": number, "b": number})
-            return first, tx.get("b")
+                client.put_many({"a": number, "b": number, "c": number})
+            return first, tx.get("c" if first else "b")
 
         assert client.transact(function) == (39, 39)
 
@@ -214,7 +214,7 @@ def test_endless_conflicts_end_at_the_timeout(any_client: Any) -> None:
         other.increment("n")
         clock_ns[0] += 14 * 10**9
 
-    with second_client(any_client) as other, pytest.raises(errors.Conflict, match=r"attempts: 2\)"):
+    with second_client(any_client) as other, pytest.raises(errors.Contended, match=r"attempts: 2\)"):
         transact(any_client, function)
     assert any_client.get("copy") is None
 

@@ -11,11 +11,12 @@ import pytest
 
 from tests.documentation.pages import PROJECT, programs
 
-OUTCOME = """
+OUTCOME = """# mypy: warn-unused-ignores
+from decimal import Decimal
 from typing import assert_type
 
 from vaultdb import AsyncClient, Client
-from vaultdb.client import JSON, TEXT, Key
+from vaultdb.client import DECIMAL, JSON, TEXT, AsyncTransaction, Key
 
 client = Client(codec=TEXT)
 assert_type(Client().get("a"), bytes | None)
@@ -27,6 +28,18 @@ if done:
 else:
     (there,) = done.results
     print("was there", there)
+
+
+async def total(tx: AsyncTransaction[Decimal], start: Decimal) -> Decimal:
+    return sum((order.value for order in await tx.scan("open/")), start)
+
+
+async def main() -> None:
+    assert_type(await AsyncClient(codec=DECIMAL).transact(total, Decimal(0)), Decimal)
+    assert_type(client.increment("n"), int)
+    assert_type(client.using(codec=DECIMAL).increment("n"), int | Decimal)
+    from vaultdb import Clinet  # type: ignore  # pyright: ignore
+    from vaultdb.client import JSNO  # type: ignore  # pyright: ignore
 """
 
 

@@ -48,7 +48,7 @@ class AsyncNativeOnlyPool(AsyncConnectionPool):
 def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
     """Discover the native ports now, and mark them as open, so that the first call uses them."""
     nodes = client._calls.executor.nodes
-    pool = BlockingConnectionPool(login=client._calls.executor.ports._login)
+    pool = BlockingConnectionPool(client._connection_args[1], client._calls.executor.ports._login)
     members = pool.send(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
     assert isinstance(members, MemberList)
     nodes.update(members)

@@ -93,7 +93,8 @@ def test_a_duplicate_key_is_an_error_that_names_both_lines(tmp_path: Path) -> No
     [
         ("SAP ", 'some keys begin or end with a space, such as "SAP "'),
         ("\u00a0SAP", "some keys begin or end with a space"),
-        ("prices/ SAP", "some keys begin or end with a space"),
+        ("Note: closing auction", ""),
+        ("EUR / USD", ""),
         ("9.78031E+12", "some keys look like numbers that a spreadsheet has shortened"),
         ("isbn/9.78031E+12", "some keys look like numbers that a spreadsheet has shortened"),
         ("a b", ""),
@@ -106,6 +107,25 @@ def test_suspicious_keys_are_reported(tmp_path: Path, key: str, note: str) -> No
     checked = importer.check(source(tmp_path / "rows.csv", f"key,value\nBMW,1\n{key},2\nVW,3\n"))
     assert checked.notes == () if not note else checked.notes[0].startswith(note)
     assert checked.records == 3
+
+
+@pytest.mark.parametrize(("row", "note"), [(" SAP,x", "begin or end with"), ("SAP ,x", "next to a separator")])
+def test_a_space_around_a_part_of_a_key_is_reported(tmp_path: Path, row: str, note: str) -> None:
+    (path := tmp_path / "rows.csv").write_text(f"a,b,c\nBMW,x,1\n{row},2\n")
+    assert note in importer.check(sources.inspect(path, None, ImportOptions(keys=("a", "b"), prefix="p/"))).notes[0]
+
+
+@pytest.mark.parametrize(
+    ("header", "row"), [("symbol,size\n", "SAP,1\n"), ("", '{"symbol": "SAP", "size": "1"}\n')], ids=["csv", "json"]
+)
+def test_equal_rows_are_told_apart_by_their_number(tmp_path: Path, header: str, row: str) -> None:
+    (path := tmp_path / "statement").write_text(f"{header}{row}\n{row}invalid\n{row}")
+    for keys, start in ((), ""), (("symbol",), "SAP/"):
+        opened = sources.inspect(path, None, ImportOptions(header=bool(header) or None, keys=keys, number_rows=True))
+        records = [one for one in opened.records() if isinstance(one, ImportRecord)]
+        assert [one.key for one in records] == [f"{start}00000000{number}" for number in (1, 2, 4)]
+        assert keys or records[0].value == b'{"symbol": "SAP", "size": "1"}'
+        assert "the row number" in opened.describe()
 
 
 @pytest.mark.parametrize("key", ["Total", "prices/Grand total", "SUMME"])

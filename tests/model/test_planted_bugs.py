@@ -23,6 +23,7 @@ from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.client._core.read_set import ReadSet
 from vaultdb.client._core.transact import TransactCall
+from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.expressions import compare_of
 from vaultdb.client.mirrors import MirrorState
 from vaultdb.kv.transactions import PendingTransaction
@@ -114,6 +115,7 @@ BUGS = {
     "ranges are not compared": Bug("order", PendingTransaction._holds, "self._is_unchanged(key, *operand)", "True"),
     "keys that were read are not compared": Bug("transfer", ReadSet.comparisons, '"=", found.revision', '">=", 0'),
     "a read-only result is not checked": Bug("transfer", TransactCall._finish, "attempt.reads.is_consistent", "True"),
+    "an entry is committed twice": Bug("consume", BaseConsumer._send_commit, "bool(operations)", "False"),
     "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
 }  # fmt: skip
 

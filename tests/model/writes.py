@@ -6,6 +6,8 @@ import asyncio
 import operator
 import re
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 from decimal import Decimal
 from typing import Any
 
@@ -208,10 +210,47 @@ def consume(world: World) -> None:
             except errors.Gap as gap:
                 found += [Entry(key, None, 0) for key in ENTRIES[gap.first - 1 : gap.last]]
         expect(found, wanted)
+
+        def book(number: int) -> bool:
+            try:
+                if number % 2:
+                    return bool(consumer.commit(then=Key(key).put(b"%d" % number), through=number))
+                world.client.transact(lambda tx: (tx.put(key, b"%d" % number), tx.advance(consumer, number)))
+            except (errors.BadRequest, errors.Lost):
+                return False
+            return True
+
+        # The batch is repeated, and threads race for each entry. Only the first commit of an entry may succeed.
+        key, stored = world.key(), int(model.keys[POSITION].value)
+        batch = [*range(max(stored, 1), model.last_number + 1)][: world.pick((0, 2, 3))]
+        world.note("book twice", batch, key)
+        with ThreadPoolExecutor(2) as pool:
+            for number in batch * 2:
+                expect(sum(pool.map(book, [number] * 2)), int(number > stored))
+                if number > stored:
+                    draft, stored = model.draft(), number
+                    draft.put(key, Item(b"%d" % number))
+                    draft.put(POSITION, Item(b"%d" % number))
+                    model.commit(draft)
+                    model.end_step()
         if world.chance(0.6):
             consumer.commit()
             written(POSITION, b"%d" % model.last_number)
     model.delete([CONSUMER_LOCK], "lease_revoked")
+
+
+@write(1)
+def feed(world: World) -> None:
+    key, value, draft = world.key(), world.value() if world.chance(0.5) else None, world.model.draft()
+    world.note("feed", key, value)
+    with world.client.feed() as quotes:
+        if value is None:
+            quotes.delete(key)
+            draft.delete(key)
+        else:
+            quotes.put(key, value)
+            draft.put(key, Item(value))
+    world.model.commit(draft)
 
 
 @write(1)
@@ -293,7 +332,7 @@ class _Rival:
     def interfere(self) -> None:
         if self._writes:
             self._world.note("meanwhile:")
-            self._writes.pop()(self._world)
+            Context().run(self._writes.pop(), self._world)  # Otherwise, it would join the running transaction.
             self._world.model.end_step()
 
 

@@ -40,6 +40,7 @@ def test_a_mixed_cluster_agrees_and_refuses_the_additions_until_the_upgrade(tmp_
         for addition in additions:
             with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
                 addition()
+        assert [old.increment("whole"), new.increment("whole")] == [1, 2]
         old.transact(count)
         new.transact(count)
         assert old.transact(lambda tx: tx.get_many(["count", "sum"])) == {"count": 2}

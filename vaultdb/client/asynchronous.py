@@ -10,13 +10,14 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
-from vaultdb.client._core import callbacks, event_loops, retention, revert
+from vaultdb.client._core import callbacks, event_loops, retention, revert, scopes
+from vaultdb.client._core.blocks import entered_once, is_interrupted
 from vaultdb.client._core.calls import range_of, revision_of
 from vaultdb.client._core.history import HistoryCalls, Moment
-from vaultdb.client._core.requests import Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
 from vaultdb.client._core.steps import Steps, run_async
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
-from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import AsyncChangeIterator
 from vaultdb.client.codecs import Codec
@@ -83,6 +84,11 @@ class AsyncClient(BaseClient[V]):
         await self.close()
 
     async def _run(self, steps: Steps[T]) -> T:
+        """Execute a call that is not part of a transaction function."""
+        scopes.warn_if_inside(self._calls.executor)
+        return await self._execute(steps)
+
+    async def _execute(self, steps: Steps[T]) -> T:
         return await run_async(steps, self._transport)
 
     # Reading.
@@ -140,6 +146,7 @@ class AsyncClient(BaseClient[V]):
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
         return AsyncWatchIterator(self, watcher)
 
+    @entered_once
     @asynccontextmanager
     async def mirror(
         self,
@@ -158,7 +165,7 @@ class AsyncClient(BaseClient[V]):
         on_change = callbacks.for_async("on_change", on_change)
         copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, asyncio.current_task)
         await self._run(copy.start(max_staleness_s))
-        tasks = [event_loops.start(self._run(steps), name) for name, steps in copy.background_work().items()]
+        tasks = [event_loops.start(self._execute(steps), name) for name, steps in copy.background_work().items()]
         tasks[0].add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
 
         def cancel() -> None:
@@ -300,13 +307,24 @@ class AsyncClient(BaseClient[V]):
         return await self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
     @overload
-    async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int: ...
+    async def increment(  # type: ignore[overload-overlap]
+        self: AsyncClient[Decimal],
+        key: str,
+        by: int = 1,
+        *,
+        min: int | Decimal | None = UNBOUNDED,
+        max: int | Decimal | None = UNBOUNDED,
+    ) -> int | Decimal: ...
     @overload
     async def increment(
-        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+        self, key: str, by: int = 1, *, min: int | None = UNBOUNDED, max: int | None = UNBOUNDED
+    ) -> int: ...
+    @overload
+    async def increment(
+        self, key: str, by: Decimal, *, min: int | Decimal | None = UNBOUNDED, max: int | Decimal | None = UNBOUNDED
     ) -> Decimal: ...
     @starts_when_called
-    async def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> int | Decimal:
+    async def increment(self, key: str, by: Any = 1, *, min: Any = UNBOUNDED, max: Any = UNBOUNDED) -> int | Decimal:
         """Add `by` to a number, and return the sum. A missing key counts as 0."""
         await until_awaited()
         total: int | Decimal = await self._submit(self._calls.increment(key, by, min, max))
@@ -325,19 +343,24 @@ class AsyncClient(BaseClient[V]):
         await until_awaited()
         return await self._run(steps)
 
-    @starts_when_called
+    @overload
     async def transact(
         self,
-        function: Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T] | T],
+        function: Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]],
         /,
         *args: P.args,
         **kwargs: P.kwargs,
-    ) -> T:
+    ) -> T: ...
+    @overload
+    async def transact(
+        self, function: Callable[Concatenate[AsyncTransaction[V], P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @starts_when_called
+    async def transact(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Run `function(tx, *args, **kwargs)`, which may be asynchronous, as one transaction, and return its result."""
-        await until_awaited()
-        result: T = await transact_async(self, function, args, kwargs)
-        return result
+        return await transact_async(self, function, args, kwargs)
 
+    @entered_once
     @asynccontextmanager
     async def feed(
         self, *, ttl_s: float | None = None, max_delay_s: float | None = None
@@ -346,14 +369,13 @@ class AsyncClient(BaseClient[V]):
         the values in batches. The end of the `with` awaits `flush`, unless the task is cancelled.
         """
         feed: AsyncFeed[V] = AsyncFeed(self, ttl_s, max_delay_s, event_loops.LoopEvent)
-        sender, may_wait = event_loops.start(self._run(feed._send_all()), "vaultdb sends a feed"), True
+        sender = event_loops.start(self._execute(feed._send_all()), "vaultdb sends a feed")
         try:
             yield feed
-        except (KeyboardInterrupt, GeneratorExit, asyncio.CancelledError):
-            may_wait = False
+        except BaseException as error:
+            await self._execute(feed._leave(error, sender.cancel))
             raise
-        finally:
-            await self._run(feed._close(sender.cancel, may_wait=may_wait))
+        await self._execute(feed._leave(None, sender.cancel))
 
     # Tapes.
 
@@ -395,13 +417,19 @@ class AsyncClient(BaseClient[V]):
 
     # Leases, locks and elections.
 
+    @entered_once
     @asynccontextmanager
     async def batch(self) -> AsyncIterator[BatchBuilder[V]]:
         """Collect operations, and send them together at the end of the `with`. Each succeeds or fails independently."""
-        operations = BatchBuilder(self._calls)
-        yield operations
-        await self._run(operations.send())
+        operations = BatchBuilder(self._calls, self._run)
+        try:
+            yield operations
+        except BaseException as error:
+            await self._run(operations._leave(error))
+            raise
+        await self._run(operations._leave(None))
 
+    @entered_once
     @asynccontextmanager
     async def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> AsyncIterator[Lease]:
         """Create a lease, and keep it alive until the end of the `with`.
@@ -413,6 +441,7 @@ class AsyncClient(BaseClient[V]):
         async with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
+    @entered_once
     @asynccontextmanager
     async def lock(
         self,
@@ -428,6 +457,7 @@ class AsyncClient(BaseClient[V]):
         async with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
+    @entered_once
     @asynccontextmanager
     async def elect(
         self,
@@ -448,22 +478,19 @@ class AsyncClient(BaseClient[V]):
     @asynccontextmanager
     async def _keep_alive(self, steps: Steps[L]) -> AsyncIterator[L]:
         lease = await self._run(steps)
-        keeper = event_loops.start(self._run(lease.keep_alive()), f"vaultdb keeps {lease}")
-        may_wait = True
+        lease._run = self._run
+        keeper = event_loops.start(self._execute(lease._keep_renewing()), f"vaultdb keeps {lease}")
+        ending: BaseException | None = None
         try:
             yield lease
-        except GeneratorExit:  # the garbage collector should not wait for a node
-            lease.end()
-            may_wait = False
-            raise
-        except asyncio.CancelledError:  # `on_lost` may have cancelled this task, and now be waiting for it.
-            may_wait = False
+        except BaseException as error:
+            ending = error
             raise
         finally:
             if not lease._is_lost:
                 keeper.cancel()
-                await self._run(lease.release())
-            elif may_wait:
+                await self._execute(lease._leave(ending))
+            elif not is_interrupted(ending):  # `on_lost` may have cancelled this task, and now be waiting for it.
                 await asyncio.wait([keeper], timeout=lease.ttl_s)
 
 
@@ -511,10 +538,13 @@ class AsyncScanIterator(BaseScanIterator[V]):
         return self
 
     async def __anext__(self) -> Entry[V]:
-        while (entry := self._next()) is None:
-            if self._pages.is_exhausted:
-                raise StopAsyncIteration
-            self._rows = iter((await self._client._run(self._pages.next())).rows)
+        if (entry := self._next()) is not None:
+            return entry
+        with exclusive(self._reading):
+            while (entry := self._next()) is None:
+                if self._pages.is_exhausted:
+                    raise StopAsyncIteration
+                self._rows = iter((await self._client._run(self._pages.next())).rows)
         return entry
 
 
@@ -525,10 +555,11 @@ class AsyncWatchIterator(BaseWatchIterator[V]):
         return self
 
     async def __anext__(self) -> Event[V]:
-        while (event := self._next()) is None:
-            self._received.extend(await self._client._run(self._watcher.changes()))
-            if not self._received:
-                raise StopAsyncIteration
+        with exclusive(self._reading):
+            while (event := self._next()) is None:
+                self._received.extend(await self._client._run(self._watcher.changes()))
+                if not self._received:
+                    raise StopAsyncIteration
         return event
 
     async def __aenter__(self) -> Self:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
+from vaultdb.client._core import scopes
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher
@@ -16,7 +18,7 @@ from vaultdb.client._transport import in_memory
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, nodes_or_default
 from vaultdb.client.values import Entry, Event
-from vaultdb.errors import Unreadable
+from vaultdb.errors import BadRequest, Unreadable
 from vaultdb.net.tokens import TokenSource
 
 if TYPE_CHECKING:
@@ -101,6 +103,7 @@ class BaseClient(Generic[V]):
         """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
         awaitable.
         """
+        scopes.warn_if_inside(self._calls.executor)
         return self._batcher.submit(request, self._calls.timeout_s)
 
 
@@ -127,6 +130,13 @@ def redirect_default_clients(address: str) -> Iterator[None]:
             vars(client).update(attributes)
 
 
+def exclusive(lock: threading.Lock) -> threading.Lock:
+    """Return an iterator's lock for a `with` statement. Raises BadRequest if it is taken."""
+    if lock.locked():
+        raise BadRequest("another thread or task is reading from this iterator; give each its own, or use a queue")
+    return lock
+
+
 class BaseScanIterator(Generic[V]):
     """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails; start a new scan
     then.
@@ -134,6 +144,7 @@ class BaseScanIterator(Generic[V]):
 
     def __init__(self, client: Any, pages: Paginator) -> None:
         self._client = client
+        self._reading = threading.Lock()
         self._pages = pages
         self._rows: Iterator[tuple[str, bytes, int]] = iter(())
 
@@ -159,6 +170,7 @@ class BaseWatchIterator(Generic[V]):
 
     def __init__(self, client: Any, watcher: ResumingWatcher) -> None:
         self._client = client
+        self._reading = threading.Lock()
         self._watcher = watcher
         self._received: deque[RawEvent] = deque()
         self._decoded: deque[Event[V] | Unreadable] = deque()

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import itertools
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from vaultdb import limits
+from vaultdb.client._core import blocks, retry_log
 from vaultdb.client._core.calls import ClientCalls, revision_of
-from vaultdb.client._core.requests import Append, Batch, Delete, Get, NodeReply, Operation, Put, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Append, Batch, Delete, Get, NodeReply, Operation, Put, key_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 
@@ -55,11 +57,15 @@ class BatchBuilder(Generic[V]):
     Writes take effect in order. It is undefined which writes of the same batch a get sees.
     """
 
-    def __init__(self, calls: ClientCalls[V]) -> None:
+    def __init__(self, calls: ClientCalls[V], run: Callable[[Steps[None]], Any]) -> None:
+        self._run = run
+        self._lock = threading.RLock()
         self._calls = calls
         self._operations: list[Operation] = []
         self._pending: list[PendingResult[Any]] = []
-        self._is_sent = False
+        self._sent = 0
+        """The number of operations that `send` has taken."""
+        self._is_closed = False
 
     def get(self, key: str) -> PendingResult[V | None]:
         return self._add(Get(key_of(key)))
@@ -74,13 +80,13 @@ class BatchBuilder(Generic[V]):
 
     @overload
     def increment(
-        self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None
+        self, key: str, by: int = 1, *, min: int | None = UNBOUNDED, max: int | None = UNBOUNDED
     ) -> PendingResult[int]: ...
     @overload
     def increment(
-        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+        self, key: str, by: Decimal, *, min: int | Decimal | None = UNBOUNDED, max: int | Decimal | None = UNBOUNDED
     ) -> PendingResult[Decimal]: ...
-    def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> PendingResult[Any]:
+    def increment(self, key: str, by: Any = 1, *, min: Any = UNBOUNDED, max: Any = UNBOUNDED) -> PendingResult[Any]:
         return self._add(self._calls.increment(key, by, min, max))
 
     def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> PendingResult[int]:
@@ -90,32 +96,58 @@ class BatchBuilder(Generic[V]):
         return len(self._operations)
 
     def _add(self, operation: Operation) -> PendingResult[Any]:
-        if self._is_sent:
-            raise BadRequest("this batch has already been sent; create a new one")
         pending: PendingResult[Any] = PendingResult()
-        self._operations.append(operation)
-        self._pending.append(pending)
+        with self._lock:
+            if self._is_closed:
+                raise BadRequest("this batch has already been sent or discarded; create a new one")
+            self._operations.append(operation)
+            self._pending.append(pending)
         return pending
 
-    def send(self) -> Steps[None]:
-        """Send all operations, in as many requests as needed. Once every operation has its result, raise the first
-        error, if any.
+    def send(self) -> Any:
+        """Send the operations that have been collected so far, without waiting for the end of the `with` block. With
+        AsyncClient, await the result.
         """
-        self._is_sent = True
+        return self._run(self._send_collected())
+
+    def _leave(self, error: BaseException | None) -> Steps[None]:
+        """Send or discard the remaining operations, because the block is being left with `error`."""
+        with self._lock:
+            self._is_closed = True
+        if isinstance(error, GeneratorExit | None) and not blocks.is_abandoned(error):
+            yield from self._send_collected()
+        elif unsent := self._pending[self._sent :]:
+            self._sent += len(unsent)
+            reason = f"its `with` block was left with {type(error).__name__}"
+            for pending in unsent:
+                pending._resolve(None, BadRequest(f"the batch has not been sent, because {reason}"))
+            retry_log.warn("a batch has discarded its unsent operations (%d), because %s", len(unsent), reason)
+
+    def _send_collected(self) -> Steps[None]:
+        """Send the unsent operations, in as many requests as needed. Once every operation has its result, raise the
+        first error, if any.
+        """
+        with self._lock:
+            operations, results = self._operations[self._sent :], self._pending[self._sent :]
+            self._sent += len(operations)
         not_sent = Unavailable("the operation was not sent, because the batch timed out or was interrupted")
-        for pending in self._pending:
+        for pending in results:
             pending._resolve(None, not_sent)
-        executor, timeout_s, parts = self._calls.executor, self._calls.timeout_s, [*_split(self._operations)]
+        executor, timeout_s, parts = self._calls.executor, self._calls.timeout_s, [*_split(operations)]
         if len(parts) == 1:
-            yield from self._send(parts, executor.write_in_order, timeout_s)
+            yield from self._send(results, parts, executor.write_in_order, timeout_s)
         else:  # No later write may come between the parts.
-            send = partial(self._send, parts, executor.write)
-            yield from executor.write_order().run(Batch(self._operations), timeout_s, send)
+            send = partial(self._send, results, parts, executor.write)
+            yield from executor.write_order().run(Batch(operations), timeout_s, send)
 
     def _send(
-        self, parts: Sequence[Sequence[Operation]], write: Callable[[Batch, float], Steps[NodeReply]], timeout_s: float
+        self,
+        results: Sequence[PendingResult[Any]],
+        parts: Sequence[Sequence[Operation]],
+        write: Callable[[Batch, float], Steps[NodeReply]],
+        timeout_s: float,
     ) -> Steps[None]:
-        remaining = iter(self._pending)
+        remaining = iter(results)
         for part in parts:
             part_results = list(itertools.islice(remaining, len(part)))
             for pending in part_results:
@@ -140,7 +172,7 @@ class BatchBuilder(Generic[V]):
                 if isinstance(one, VaultError) and not str(one).startswith(one.about.get("operation", "")):
                     one.naming(operation=f"operations[{position}]")
                 self._deliver(pending, operation, one)
-        for pending in self._pending:
+        for pending in results:
             if pending.error is not None:
                 raise pending.error
 

@@ -9,14 +9,15 @@ from decimal import Decimal
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
-from vaultdb.client._core import callbacks, retention, revert
+from vaultdb.client._core import callbacks, retention, revert, scopes
 from vaultdb.client._core.background import BackgroundRunner
+from vaultdb.client._core.blocks import entered_once
 from vaultdb.client._core.calls import range_of, revision_of
 from vaultdb.client._core.history import HistoryCalls, Moment
-from vaultdb.client._core.requests import Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
 from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
-from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import ChangeIterator
 from vaultdb.client.codecs import Codec
@@ -50,7 +51,9 @@ class Client(BaseClient[V]):
     """A blocking client for a cluster. Threads can share one instance.
 
     Every write happens at most once: it is retried under the same id, on any node, until its outcome is known. All
-    errors are from vaultdb.errors. If a write raises any error other than Undecided, it did not happen.
+    errors are from vaultdb.errors. After Undecided, a write may have happened, and after its subclass Incomplete, a
+    part of it has. After Unreadable, it has happened, but a result cannot be decoded. After any other error, it has
+    not happened. The operations of a batch fail independently, so check the `error` of each.
     """
 
     _Pool = BlockingConnectionPool
@@ -82,6 +85,11 @@ class Client(BaseClient[V]):
         self.close()
 
     def _run(self, steps: Steps[T]) -> T:
+        """Execute a call that is not part of a transaction function."""
+        scopes.warn_if_inside(self._calls.executor)
+        return self._execute(steps)
+
+    def _execute(self, steps: Steps[T]) -> T:
         return run(steps, self._transport)
 
     # Reading.
@@ -308,14 +316,23 @@ class Client(BaseClient[V]):
         return self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
     @overload
-    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int: ...
+    def increment(  # type: ignore[overload-overlap]
+        self: Client[Decimal],
+        key: str,
+        by: int = 1,
+        *,
+        min: int | Decimal | None = UNBOUNDED,
+        max: int | Decimal | None = UNBOUNDED,
+    ) -> int | Decimal: ...
+    @overload
+    def increment(self, key: str, by: int = 1, *, min: int | None = UNBOUNDED, max: int | None = UNBOUNDED) -> int: ...
     @overload
     def increment(
-        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+        self, key: str, by: Decimal, *, min: int | Decimal | None = UNBOUNDED, max: int | Decimal | None = UNBOUNDED
     ) -> Decimal: ...
-    def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> int | Decimal:
+    def increment(self, key: str, by: Any = 1, *, min: Any = UNBOUNDED, max: Any = UNBOUNDED) -> int | Decimal:
         """Add `by` to a number, and return the sum. A missing key counts as 0. Raises OutOfRange if the sum would be
-        outside `min` to `max`.
+        outside `min` to `max`. With a decimal codec, an int can be added to a fraction, and the sum is a Decimal.
         """
         total: int | Decimal = self._submit(self._calls.increment(key, by, min, max))
         return total
@@ -342,29 +359,29 @@ class Client(BaseClient[V]):
         """Run `function(tx, *args, **kwargs)` as one strictly serializable transaction, and return its result.
 
         The writes of `tx` are committed exactly once, or not at all if the function raises. If something that it has
-        read changes meanwhile, the function runs again, so it should have no other side effects. Raises Conflict if
-        that continues until the timeout.
+        read changes meanwhile, the function runs again, so it should have no other side effects. Raises Contended if
+        that continues until the timeout. A call from inside another function of this client joins that transaction.
         """
         result: T = transact(self, function, args, kwargs)
         return result
 
+    @entered_once
     @contextmanager
     def feed(self, *, ttl_s: float | None = None, max_delay_s: float | None = None) -> Iterator[Feed[V]]:
         """Provide a feed for values of which only the latest matters, such as quotes. Its `put` returns at once, and
         another thread writes the values in batches. A key never goes back to an older value.
 
-        A key is deleted `ttl_s` after its last write. A value that is older than `max_delay_s` is dropped instead of
-        being sent or retried. The end of the `with` calls `flush`, except after Ctrl-C.
+        A key is deleted `ttl_s` after its last write. A value that is older than `max_delay_s` or `ttl_s` is dropped
+        instead of being sent or retried. The end of the `with` calls `flush`, except after Ctrl-C.
         """
         feed: Feed[V] = Feed(self, ttl_s, max_delay_s, threading.Event)
-        sender, may_wait = BackgroundRunner(feed._send_all(), self._transport, "vaultdb sends a feed"), True
+        sender = BackgroundRunner(feed._send_all(), self._transport, "vaultdb sends a feed")
         try:
             yield feed
-        except (KeyboardInterrupt, GeneratorExit):
-            may_wait = False
+        except BaseException as error:
+            self._execute(feed._leave(error, sender.stop))
             raise
-        finally:
-            self._run(feed._close(sender.stop, may_wait=may_wait))
+        self._execute(feed._leave(None, sender.stop))
 
     # Tapes.
 
@@ -410,6 +427,7 @@ class Client(BaseClient[V]):
 
     # Leases, locks and elections.
 
+    @entered_once
     @contextmanager
     def batch(self) -> Iterator[BatchBuilder[V]]:
         """Collect operations, and send them together at the end of the `with`. Each succeeds or fails independently.
@@ -417,10 +435,15 @@ class Client(BaseClient[V]):
         Once every operation has its result, the first error is raised. If the `with` ends with an exception, nothing is
         sent. Use a transaction for operations that must be atomic.
         """
-        operations = BatchBuilder(self._calls)
-        yield operations
-        self._run(operations.send())
+        operations = BatchBuilder(self._calls, self._run)
+        try:
+            yield operations
+        except BaseException as error:
+            self._run(operations._leave(error))
+            raise
+        self._run(operations._leave(None))
 
+    @entered_once
     @contextmanager
     def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> Iterator[Lease]:
         """Create a lease, and keep it alive until the end of the `with`. Keys that were put with it are deleted then,
@@ -430,6 +453,7 @@ class Client(BaseClient[V]):
         with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
+    @entered_once
     @contextmanager
     def lock(
         self,
@@ -449,6 +473,7 @@ class Client(BaseClient[V]):
         with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
+    @entered_once
     @contextmanager
     def elect(
         self,
@@ -471,15 +496,17 @@ class Client(BaseClient[V]):
     @contextmanager
     def _keep_alive(self, steps: Steps[L]) -> Iterator[L]:
         lease = self._run(steps)
-        keeper = BackgroundRunner(lease.keep_alive(), self._transport, f"vaultdb keeps {lease}")
+        lease._run = self._run
+        keeper = BackgroundRunner(lease._keep_renewing(), self._transport, f"vaultdb keeps {lease}")
+        ending: BaseException | None = None
         try:
             yield lease
-        except GeneratorExit:  # the garbage collector should not wait for a node
-            lease.end()
+        except BaseException as error:
+            ending = error
             raise
         finally:
             keeper.stop()
-            self._run(lease.release())
+            self._execute(lease._leave(ending))
 
 
 class HistoricalView(Generic[V]):
@@ -524,10 +551,13 @@ class ScanIterator(BaseScanIterator[V]):
         return self
 
     def __next__(self) -> Entry[V]:
-        while (entry := self._next()) is None:
-            if self._pages.is_exhausted:
-                raise StopIteration
-            self._rows = iter(self._client._run(self._pages.next()).rows)
+        if (entry := self._next()) is not None:
+            return entry
+        with exclusive(self._reading):
+            while (entry := self._next()) is None:
+                if self._pages.is_exhausted:
+                    raise StopIteration
+                self._rows = iter(self._client._run(self._pages.next()).rows)
         return entry
 
 
@@ -538,10 +568,11 @@ class WatchIterator(BaseWatchIterator[V]):
         return self
 
     def __next__(self) -> Event[V]:
-        while (event := self._next()) is None:
-            self._received.extend(self._client._run(self._watcher.changes()))
-            if not self._received:
-                raise StopIteration
+        with exclusive(self._reading):
+            while (event := self._next()) is None:
+                self._received.extend(self._client._run(self._watcher.changes()))
+                if not self._received:
+                    raise StopIteration
         return event
 
     def __enter__(self) -> Self:

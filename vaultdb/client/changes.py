@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from typing import Any, Generic, Protocol, Self
 
 from vaultdb.client._core.history import ChangePages
-from vaultdb.client.base import V
+from vaultdb.client.base import V, exclusive
 from vaultdb.client.values import Change
 from vaultdb.files import change_csv
 
@@ -23,6 +24,7 @@ class _BaseChangeIterator(Generic[V]):
 
     def __init__(self, client: Any, pages: ChangePages) -> None:
         self._client = client
+        self._reading = threading.Lock()
         self._pages = pages
         self._changes: deque[Change[bytes]] = deque()
 
@@ -76,8 +78,9 @@ class ChangeIterator(_BaseChangeIterator[V]):
         return count
 
     def _fill(self) -> bool:
-        while self._needs_page:
-            self._changes += self._client._run(self._pages.next())
+        with exclusive(self._reading):
+            while self._needs_page:
+                self._changes += self._client._run(self._pages.next())
         return bool(self._changes)
 
 
@@ -104,6 +107,7 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
         return count
 
     async def _fill(self) -> bool:
-        while self._needs_page:
-            self._changes += await self._client._run(self._pages.next())
+        with exclusive(self._reading):
+            while self._needs_page:
+                self._changes += await self._client._run(self._pages.next())
         return bool(self._changes)

@@ -184,6 +184,16 @@ def reads_decimal_text(codec: Codec[Any]) -> bool:
         return False
 
 
+def reads_decimals(codec: Codec[Any]) -> bool:
+    """Return whether the codec decodes a fractional number as a Decimal."""
+    if codec in BUILT_IN:
+        return codec is DECIMAL or codec is DECIMAL_JSON
+    try:
+        return isinstance(codec.decode(b"0.5"), Decimal)
+    except Exception:  # noqa: BLE001 - a program's codec may raise anything
+        return False
+
+
 def preserves_order(codec: Codec[Any]) -> bool:
     """Return whether encoded numbers sort bytewise in numeric order, as unsigned big-endian integers do."""
     encoded = []

@@ -7,6 +7,7 @@ name, and each commit is a transaction that compares both the lock and the posit
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Generic, NamedTuple, Self
@@ -16,7 +17,7 @@ from vaultdb.client._core import retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.ranges import read_range
 from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
-from vaultdb.client._core.steps import Steps
+from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client._core.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client.base import V
 from vaultdb.client.codecs import BYTES
@@ -46,6 +47,8 @@ _LOCKS = "lock/"
 _CHECK_S = 0.5
 """How often a waiting consumer checks whether it has been closed or has lost its lock."""
 _WAIT_S_MIN = 0.001
+_TURN_S = 0.01
+"""How often `poll` checks whether another thread or task has finished reading."""
 _RECONNECT_S_MIN = 1.0
 """The least time for which `poll` tries to reconnect its watch, however short `wait_s` is."""
 _READ_S_MIN = 5.0
@@ -60,8 +63,8 @@ class _Commit(NamedTuple):
     """A position that is about to be stored."""
 
     position: int
-    is_explicit: bool
-    """Whether the program has chosen the position, with `through`."""
+    through: int | None
+    """The first entry that the program has named in this commit, or None if it has named none."""
 
 
 class BaseConsumer(Generic[V]):
@@ -87,6 +90,7 @@ class BaseConsumer(Generic[V]):
         """The revision of the key that stores this consumer's position, or 0 until this process has acquired the
         consumer's lock.
         """
+        self._stored_position = 0
         self._done = 0
         """The number up to which entries have been committed, or skipped with `seek`."""
         self._attempted = 0
@@ -96,13 +100,12 @@ class BaseConsumer(Generic[V]):
         self._has_warned_of_batch = False
         self._failing_ns = 0
         """The time spent on failed attempts to read since the last successful one."""
-        self._is_committing = False
-        """Whether a commit has begun whose outcome is not known."""
+        self._committing = threading.Lock()
         self._is_undecided = False
         """Whether a commit was interrupted or failed with an unknown outcome, after which reading raises Lost. While a
         commit is merely in progress, another thread or task may continue to read.
         """
-        self._is_polling = False
+        self._polling = threading.Lock()
         self._is_closed = False
 
     def __str__(self) -> str:
@@ -120,10 +123,10 @@ class BaseConsumer(Generic[V]):
             stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
             position = _checked_position(self._key, stored.value)
         except VaultError:
-            yield from lock.release()
+            yield from lock._release()
             raise
         self._move_to(position)
-        self._lock, self._stored_revision = lock, stored.revision
+        self._lock, self._stored_revision, self._stored_position = lock, stored.revision, position
         return lock
 
     def _move_to(self, position: int) -> None:
@@ -137,8 +140,8 @@ class BaseConsumer(Generic[V]):
             last, _ = yield from self._calls.last_number(self.prefix)
             if number > last + 1:
                 raise Conflict(f"cannot seek to entry {number}, because the last entry of {self.prefix!r} is {last}")
-        self._check(is_in_doubt=self._is_undecided)
-        if self._is_polling or self._is_committing:
+        self._check()
+        if self._polling.locked() or self._committing.locked():
             raise BadRequest(f"cannot seek while another thread or task is using {self} to read or commit")
         previous = self._reader
         previous.close()
@@ -150,18 +153,22 @@ class BaseConsumer(Generic[V]):
         now_ns = self._calls.executor.now_ns
         left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative")
         deadline_ns, is_over = now_ns() + left_s * NS_PER_S, False
-        self._is_polling, self._has_committed_batch = True, False
+        while self._polling.locked():
+            if now_ns() >= deadline_ns and self._reader.is_live:
+                return []
+            yield SleepStep(_TURN_S)
         try:
-            while not self._is_closed:
-                self._check(is_in_doubt=self._is_undecided)
-                if (entries := self._take(limit)) or is_over:
-                    return entries
-                was_live = self._reader.is_live
-                yield from self._receive((deadline_ns - now_ns()) / NS_PER_S)
-                is_over = was_live and self._reader.is_live and now_ns() >= deadline_ns
-            return []
+            with self._polling:
+                self._has_committed_batch = False
+                while not self._is_closed:
+                    self._check()
+                    if (entries := self._take(limit)) or is_over:
+                        return entries
+                    was_live = self._reader.is_live
+                    yield from self._receive((deadline_ns - now_ns()) / NS_PER_S)
+                    is_over = was_live and self._reader.is_live and now_ns() >= deadline_ns
+                return []
         finally:
-            self._is_polling = False
             if self._is_closed:
                 self._end()
 
@@ -224,15 +231,13 @@ class BaseConsumer(Generic[V]):
         """Choose the position to store, and log a warning if the program seems to lose entries. The commit counts as
         failed until `_send_commit` has succeeded. `read` is the position at the time of the call, if that was earlier.
         """
-        self._check(is_in_doubt=self._is_committing)
+        self._check()
         default = self.position if read is None else max(min(read, self.position), self._done)
-        position = default if through is None else _number_in(self.prefix, through)
-        if position > self.position:
-            raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
-        if position < self._done:
-            raise BadRequest(
-                f"cannot commit entry {position}, because {self} is already at entry {self._done}; use seek() to rewind"
-            )
+        position = default if through is None else number_in(self.prefix, through)
+        self._check_position(position)
+        if self._committing.locked():
+            self._attempted = max(self._attempted, position)
+            raise self._concurrent_commit()
         if self._has_committed_batch and not self._has_warned_of_batch:
             self._has_warned_of_batch = True
             retry_log.warn(
@@ -247,7 +252,22 @@ class BaseConsumer(Generic[V]):
                 self, self._done + 1, self._attempted, self._done + 1, self._attempted,
             )  # fmt: skip
         self._attempted = position
-        return _Commit(position, through is not None)
+        return _Commit(position, None if through is None else position)
+
+    def _check_position(self, position: int, *, must_be_new: bool = False) -> None:
+        if position > self.position:
+            raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
+        if position < self._done or (must_be_new and 0 < position == self._done == self._stored_position):
+            raise BadRequest(
+                f"cannot commit entry {position}, because {self} is already at entry {self._done}; nothing was written."
+                " Commit each entry once and in order, or use seek() to rewind"
+            )
+
+    def _concurrent_commit(self) -> Lost:
+        return Lost(
+            f"another thread or task is committing {self}; nothing was committed. Wait for each commit before you"
+            " start the next, and call consume() again to resume from the stored position"
+        )
 
     def _send_commit(
         self,
@@ -257,33 +277,38 @@ class BaseConsumer(Generic[V]):
         calls: ClientCalls[Any],
     ) -> Steps[Outcome]:
         """Store the position and execute `then` if every comparison holds. This may be repeated until it succeeds."""
-        self._check(is_in_doubt=self._is_committing)
-        key = Key(self._key, codec=BYTES)
-        # The program's own comparisons and operations come first, so that errors name their positions.
-        compare = [*compare, self._lock.held, key.revision == self._stored_revision]
-        then = [*self._calls.listed(then), key.put(b"%d" % commit.position)]
-        self._is_committing = True
-        try:
-            outcome = yield from calls.txn(compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True)
-        except Rejected:
-            self._is_committing = False
-            raise
-        except Unreadable as error:
-            error.result = self._on_commit(commit, error.result)
-            raise
-        except BaseException:
-            self._is_undecided = True
-            raise
-        return self._on_commit(commit, outcome)
+        key, operations = Key(self._key, codec=BYTES), self._calls.listed(then)
+        if self._committing.locked():
+            raise self._concurrent_commit()
+        with self._committing:
+            # Another commit, or `seek`, may have moved the consumer since this commit was prepared.
+            self._check()
+            self._check_position(commit.position)
+            if commit.through is not None:
+                self._check_position(commit.through, must_be_new=bool(operations))
+            # The program's own comparisons and operations come first, so that errors name their positions.
+            compare = [*compare, self._lock.held, key.revision == self._stored_revision]
+            then = [*operations, key.put(b"%d" % commit.position)]
+            try:
+                outcome = yield from calls.txn(compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True)
+            except Rejected:
+                raise
+            except Unreadable as error:
+                error.result = self._on_commit(commit, error.result)
+                raise
+            except BaseException:
+                self._is_undecided = True
+                raise
+            return self._on_commit(commit, outcome)
 
     def _on_commit(self, commit: _Commit, outcome: Outcome) -> Outcome:
         """Return the outcome of a commit's transaction, without the results of the operations that the consumer added.
         Raises Lost if the consumer has lost its lock or someone else has changed its position.
         """
-        self._is_committing = False
         if outcome:
-            self._has_committed_batch = not commit.is_explicit and self._done + 1 < commit.position == self.position
+            self._has_committed_batch = commit.through is None and self._done + 1 < commit.position == self.position
             self._stored_revision, self._done = outcome.revision, commit.position
+            self._stored_position = commit.position
             return Outcome(True, outcome.results[:-1], outcome.revision)
         lock, stored = outcome.results
         if lock.revision != self._lock.token:
@@ -292,8 +317,8 @@ class BaseConsumer(Generic[V]):
             raise Lost(f"another client has changed the position of {self}; nothing was committed")
         return Outcome(False, [], outcome.revision)
 
-    def _check(self, *, is_in_doubt: bool) -> None:
-        if is_in_doubt:
+    def _check(self) -> None:
+        if self._is_undecided:
             raise Lost(
                 f"{self} cannot continue, because the outcome of its last commit is unknown; call consume() again to"
                 " resume from the stored position"
@@ -311,7 +336,7 @@ class BaseConsumer(Generic[V]):
         closing the connection is left to that thread or task.
         """
         self._is_closed = True
-        if self._stored_revision and not self._is_polling:
+        if self._stored_revision and not self._polling.locked():
             self._reader.close()
 
 
@@ -343,7 +368,8 @@ class Consumer(BaseConsumer[V]):
         """Store the position and execute `then` in one transaction, if every comparison holds.
 
         `through` is the last entry that has been processed, or its number. The default is the last entry that was
-        returned. A failed commit does not rewind the consumer; use `seek` for that.
+        returned. A failed commit does not rewind the consumer; use `seek` for that. Raises BadRequest if `then` would
+        be executed for an entry that is already committed.
 
         Raises Lost, and changes nothing, if another process has taken over. After Undecided, every call raises Lost,
         because only a new consumer can find out where to continue.
@@ -454,7 +480,7 @@ def list_consumers(calls: ClientCalls[Any], prefix: str | None) -> Steps[list[Co
 def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) -> Steps[int]:
     """Delete the old entries of a tape as `Client.trim` describes, and return how many there were."""
     prefix = prefix_of(prefix)
-    bounds = [] if through is None else [_number_in(prefix, through)]
+    bounds = [] if through is None else [number_in(prefix, through)]
     if force and not bounds:
         raise BadRequest("the `force` option also requires `through`, the number of the last entry to delete")
     last, _ = yield from calls.last_number(prefix)
@@ -477,7 +503,7 @@ def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) ->
     return (yield from delete_entries(calls, prefix, min(last, *bounds)))
 
 
-def _number_in(prefix: str, through: TapeEntry[Any] | int) -> int:
+def number_in(prefix: str, through: TapeEntry[Any] | int) -> int:
     """Return the number that a `through` argument stands for. Raises BadRequest."""
     if not isinstance(through, TapeEntry):
         return integer_of("`through` must be a tape entry or an entry number", through, least=0)

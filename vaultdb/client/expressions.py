@@ -9,6 +9,7 @@ from numbers import Number
 from typing import Any
 
 from vaultdb.client._core.requests import (
+    UNBOUNDED,
     Append,
     Comparison,
     Delete,
@@ -22,8 +23,12 @@ from vaultdb.client._core.requests import (
     prefix_of,
     seconds_of,
 )
+from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text
 from vaultdb.errors import BadRequest
+
+_log = RetryLog()
+"""The warnings about expressions, which belong to no client."""
 
 
 class NameWithCodec(str):
@@ -109,12 +114,12 @@ class Key:
         return Get(self._name)
 
     def increment(
-        self, by: int | Decimal = 1, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+        self, by: int | Decimal = 1, *, min: int | Decimal | None = UNBOUNDED, max: int | Decimal | None = UNBOUNDED
     ) -> Operation:
         """Increment the key. If the sum would be outside `min` to `max`, the whole transaction fails with
         OutOfRange.
         """
-        return increment_of(self._name, by, min, max)
+        return increment_of(self._name, by, min, max, _log)
 
     def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
         """Append `value` to the tape (a sequence of numbered keys) whose prefix is this key."""

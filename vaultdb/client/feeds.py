@@ -16,15 +16,15 @@ from math import inf
 from typing import Any, Generic
 
 from vaultdb import limits
-from vaultdb.client._core import forks, retry_log
+from vaultdb.client._core import blocks, forks, retry_log, scopes
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import BACKOFF_S_MIN
-from vaultdb.client._core.requests import CheckHealth, PutMany, key_of, seconds_of
+from vaultdb.client._core.requests import CheckHealth, Delete, PutMany, Txn, key_of, seconds_of
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.client._core.turns import Waiter
 from vaultdb.client.base import V
 from vaultdb.client.expressions import ttl_ms_of
-from vaultdb.errors import Lost, Unavailable, Undecided, Unknown, Untrusted, VaultError
+from vaultdb.errors import Lost, TooLarge, Unavailable, Undecided, Unknown, Untrusted, VaultError
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _BATCH_KEYS_MAX = 1_000
@@ -37,13 +37,21 @@ _IDLE_S = 1.0
 """How often an idle feed checks its queue, because an interrupt in `put` may have lost its wake-up."""
 _CLOSED = "the feed is closed; use it only inside its `with` block"
 
-_Update = tuple[int, int, bytes]
-"""The number of puts that preceded the key's entry into the queue, and the time and the value of its latest put."""
+_Update = tuple[int, int, bytes | None, bool]
+"""The number of puts that preceded the key's entry into the queue, the time and the value of its latest put, and
+whether that put has replaced a deletion. A deletion is a put of None.
+"""
+
+
+def _replace(earlier: _Update, later: _Update) -> _Update:
+    place, _, earlier_data, was_deleted = earlier
+    _, put_ns, data, is_deleted = later
+    return place, put_ns, data, earlier_data is None or was_deleted or is_deleted
 
 
 class BaseFeed(Generic[V]):
-    """The logic that Feed and AsyncFeed share. Each put is counted in exactly one of `pending`, `written`, `replaced`
-    and `dropped`.
+    """The logic that Feed and AsyncFeed share. Each put or deletion is counted in exactly one of `pending`, `written`,
+    `replaced` and `dropped`.
     """
 
     def __init__(
@@ -54,12 +62,14 @@ class BaseFeed(Generic[V]):
         self.replaced = 0
         """The number of values that a newer value of the same key has replaced."""
         self.dropped = 0
-        """The number of values that were given up because of `max_delay_s`."""
+        """The number of values that were given up because they were older than `max_delay_s` or `ttl_s`."""
         self._client = client
         self._calls: ClientCalls[V] = client._calls
         self._executor = self._calls.executor
         self._ttl_ms = ttl_ms_of(ttl_s)
         self._max_delay_ns = inf if max_delay_s is None else seconds_of("max_delay_s", max_delay_s) * NS_PER_S
+        self._max_delay_ns = min(self._max_delay_ns, (self._ttl_ms or inf) * NS_PER_MS)
+        self._batch_keys_max = _BATCH_KEYS_MAX
         self._now_ns = self._executor.proofs.now_ns  # In tests, this clock follows `MemoryNode.advance`.
         self._new_waiter = new_waiter
         self._generation = forks.generation
@@ -96,13 +106,23 @@ class BaseFeed(Generic[V]):
         Raises BadRequest or TooLarge for an invalid key or value, which does not affect the feed. Raises the permanent
         error that has stopped the feed, if there is one, and Lost after the end of the `with` or after a fork.
         """
-        key, data = key_of(key), self._calls.encode(value)
+        self._enqueue(key_of(key), self._calls.encode(value))
+
+    def delete(self, key: str) -> None:
+        """Queue the deletion of a key, in place of its unsent value. This works like `put`, except that a deletion is
+        never dropped because of its age.
+        """
+        self._enqueue(key_of(key), None)
+
+    def _enqueue(self, key: str, data: bytes | None) -> None:
+        scopes.warn_if_inside(self._executor)
         self._check()
         with self._lock:
             if self._is_closed:
                 raise Lost(_CLOSED)
             earlier = self._queue.get(key)
-            self._queue[key] = earlier[0] if earlier else self._puts, self._now_ns(), data
+            update = self._puts, self._now_ns(), data, False
+            self._queue[key] = _replace(earlier, update) if earlier else update
             self._puts += 1
             if earlier:
                 self.replaced += 1
@@ -143,17 +163,21 @@ class BaseFeed(Generic[V]):
             if puts <= self._settled or self._error is not None:
                 waiter.set()
 
-    def _close(self, stop_sender: Callable[[], object], *, may_wait: bool) -> Steps[None]:
-        """Refuse further puts, flush if `may_wait`, and end `_send_all`. In a forked child, this does nothing."""
+    def _leave(self, error: BaseException | None, stop_sender: Callable[[], object]) -> Steps[None]:
+        """Refuse further puts, flush unless `error` is an interruption, and end `_send_all`. In a forked child, this
+        does nothing.
+        """
         if self._generation != forks.generation:
             return
         with self._lock:
             self._is_closed = True
         try:
-            if may_wait:
+            if not blocks.is_interrupted(error):
                 yield from self._flush(None)
         finally:
             self._stop(Lost(_CLOSED))
+            if pending := self.pending:
+                retry_log.warn("a feed was closed, and has discarded its unconfirmed values (%d)", pending)
             stop_sender()
 
     def _stop(self, error: VaultError) -> None:
@@ -176,6 +200,7 @@ class BaseFeed(Generic[V]):
                 if idle is None:
                     yield from self._send(batch)
                 else:
+                    self._batch_keys_max = _BATCH_KEYS_MAX
                     yield WaitStep(idle.wait, _IDLE_S)
         except VaultError as error:
             self._stop(error)
@@ -186,8 +211,8 @@ class BaseFeed(Generic[V]):
     def _take_batch(self) -> dict[str, _Update]:
         batch: dict[str, _Update] = {}
         size = 0
-        for key in [*islice(self._queue, _BATCH_KEYS_MAX)]:
-            size += len(key.encode()) + len(self._queue[key][2])
+        for key in [*islice(self._queue, self._batch_keys_max)]:
+            size += len(key.encode()) + len(self._queue[key][2] or b"")
             if batch and size > _BATCH_BYTES_MAX:
                 break
             batch[key] = self._queue.pop(key)
@@ -201,10 +226,13 @@ class BaseFeed(Generic[V]):
         try:
             yield from order.run(keys, self._calls.timeout_s, lambda timeout_s: self._write(batch, timeout_s))
         except VaultError as error:
-            self._record_failure(error)
+            if isinstance(error, TooLarge) and len(batch) > 1:  # Deleted values count towards a node's read limit.
+                self._batch_keys_max = len(batch) // 2
+            else:
+                self._record_failure(error)
             with self._lock:
                 for key in batch.keys() & self._queue.keys():
-                    batch[key] = batch[key][0], *self._queue.pop(key)[1:]
+                    batch[key] = _replace(batch[key], self._queue.pop(key))
                     self.replaced += 1
                 self._queue = batch | self._queue
             yield from self._recover(keys)
@@ -213,23 +241,34 @@ class BaseFeed(Generic[V]):
         """Remove the overdue values from `batch`, and write the others."""
         started_ns = self._now_ns()
         oldest_ns = started_ns - self._max_delay_ns + min(_MARGIN_NS, self._max_delay_ns / 10)
-        for key in [key for key, (_, put_ns, _) in batch.items() if put_ns < oldest_ns]:
-            del batch[key]
-            self.dropped += 1
+        for key in [key for key, (_, put_ns, data, _) in batch.items() if put_ns < oldest_ns and data is not None]:
+            place, put_ns, _, has_replaced_deletion = batch[key]
+            with self._lock:
+                self.dropped += 1
+                if has_replaced_deletion:  # The key must not keep a value that was withdrawn.
+                    batch[key] = place, put_ns, None, False
+                    self.replaced -= 1
+                else:
+                    del batch[key]
             if self.dropped == 1:
                 reason = self._failure or "they could not be sent in time"
-                retry_log.warn("a feed has begun to drop values that are older than its max_delay_s: %s", reason)
+                retry_log.warn(
+                    "a feed has begun to drop values that are older than its max_delay_s or ttl_s: %s", reason
+                )
         if not batch:
             return
-        _, times_ns, values = zip(*batch.values(), strict=True)
-        deadline_ns = min(times_ns) + self._max_delay_ns
+        values = {key: data for key, (_, _, data, _) in batch.items() if data is not None}
+        deadline_ns = min((batch[key][1] for key in values), default=inf) + self._max_delay_ns
+        puts = PutMany([*values], [*values.values()], self._ttl_ms)
+        deletes = [Delete(key) for key in batch if key not in values]
+        request = Txn((), [*puts.txn().then, *deletes]) if deletes else puts
 
         def is_wanted() -> bool:
             now_ns = self._now_ns()
             is_outdated = now_ns - started_ns > _RETRY_NS and any(key in self._queue for key in batch)
             return now_ns <= deadline_ns and not is_outdated
 
-        reply = yield from self._executor.write(PutMany([*batch], values, self._ttl_ms), timeout_s, is_wanted=is_wanted)
+        reply = yield from self._executor.write(request, timeout_s, is_wanted=is_wanted)
         self._revision, self._failure = reply.revision, None
         self.written += len(batch)
 

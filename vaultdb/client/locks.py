@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from vaultdb.client._core import callbacks, forks, retry_log
+from vaultdb.client._core import blocks, callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import ResumingWatcher
@@ -49,6 +49,9 @@ class Lease:
     lease=lease)`, are deleted when it ends.
     """
 
+    _run: Callable[[Steps[None]], Any]
+    """Executes steps with the client that holds this lease."""
+
     def __init__(
         self, executor: RequestExecutor, lease_id: str, started_ns: int, ttl_s: float, on_lost: OnLost | None
     ) -> None:
@@ -59,7 +62,7 @@ class Lease:
         self._on_lost = on_lost
         self._is_ended = False
         self._is_lost = False
-        """Whether `keep_alive` has given up and called `on_lost`."""
+        """Whether `_keep_renewing` has given up and called `on_lost`."""
         self._expires_ns = started_ns + int(ttl_s * NS_PER_S)
 
     @property
@@ -77,34 +80,58 @@ class Lease:
     def __str__(self) -> str:
         return f"the lease {self.id}"
 
-    # Used by the client.
-
     @property
     def left_s(self) -> float:
         return max(self._expires_ns - self._executor.now_ns(), 0) / NS_PER_S
 
+    def release(self, timeout_s: float = math.inf) -> Any:
+        """Give up the lease or lock before the end of its `with` block. With AsyncClient, await the result."""
+        return self._run(self._release(timeout_s))
+
+    def keep_alive(self) -> Any:
+        """Renew the lease now, which the client also does in the background. Raises Lost if it is no longer held. With
+        AsyncClient, await the result.
+        """
+        return self._run(self._renew())
+
     def end(self) -> None:
+        """Stop renewing the lease, and let it expire."""
         self._is_ended = True
 
-    def keep_alive(self) -> Steps[None]:
-        """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or is revoked."""
+    def _renew(self) -> Steps[None]:
+        self.check()
+        started_ns = self._executor.now_ns()
+        try:
+            yield from self._executor.read(KeepLease(self.id), self.left_s)
+        except LeaseNotFound as error:
+            self._expires_ns = started_ns
+            raise Lost(f"{self} is no longer held") from error
+        self._expires_ns = started_ns + int(self.ttl_s * NS_PER_S)
+
+    def _keep_renewing(self) -> Steps[None]:
+        """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or someone else revokes it."""
         while True:
             yield SleepStep(min(self.ttl_s / 3, self.left_s))
-            started_ns = self._executor.now_ns()
-            if started_ns >= self._expires_ns:
-                break
             try:
-                yield from self._executor.read(KeepLease(self.id), self.left_s)
-            except LeaseNotFound:
+                yield from self._renew()
+            except Lost:
                 break
             except VaultError:
                 continue  # try again until the lease expires
-            self._expires_ns = started_ns + int(self.ttl_s * NS_PER_S)
+        if self._is_ended:
+            return
         self.end()
         self._is_lost = True
         yield from callbacks.call(self._on_lost)
 
-    def release(self, timeout_s: float = math.inf) -> Steps[None]:
+    def _leave(self, error: BaseException | None) -> Steps[None]:
+        """End the lease, because its block is being left with `error`."""
+        if self.is_held and blocks.is_abandoned(error):
+            self.end()
+            retry_log.warn("%s was garbage-collected without being released, and expires within %g s", self, self.ttl_s)
+        yield from self._release()
+
+    def _release(self, timeout_s: float = math.inf) -> Steps[None]:
         """Revoke the lease, which deletes its keys immediately. If no node can be reached, they are deleted when the
         lease expires.
         """
@@ -172,13 +199,13 @@ def acquire_lock(
             wait.log(reason)
             continue
         except Undecided:  # Otherwise the lock might stay taken until its lease expires.
-            yield from lock.release(GRACE_S / 2)
+            yield from lock._release(GRACE_S / 2)
             raise
         assert isinstance(attempt.result, TxnReply)
         if attempt.result.succeeded:
             lock.key, lock.token = key, attempt.revision
             return lock
-        yield from lock.release(wait.calls().timeout_s)
+        yield from lock._release(wait.calls().timeout_s)
 
 
 class _LockWait:

@@ -29,6 +29,17 @@ class Entry(NamedTuple, Generic[V]):
     revision: int
 
 
+if TYPE_CHECKING:
+
+    class ExistingEntry(Entry[V]):
+        """An Entry that is known to have a value."""
+
+        value: V
+
+else:
+    ExistingEntry = Entry
+
+
 class Snapshot(NamedTuple, Generic[V]):
     """The contents of a range at one revision. A watch from the next revision on returns everything that happened
     since.

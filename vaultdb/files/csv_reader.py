@@ -15,7 +15,7 @@ from pathlib import Path
 from vaultdb.files import dialect, encoding, formulas, jsonlines
 from vaultdb.files.encoding import ProgressCallback
 from vaultdb.files.layout import TableLayout
-from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, pluralize
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, pluralize, row_key
 from vaultdb.files.workbook import InvalidCell, WorkbookSheet
 
 csv.field_size_limit(encoding.LINE_CHARACTERS_MAX)  # a value may exceed the csv module's default of 128 KiB
@@ -29,11 +29,13 @@ def read(
     """
     is_header = layout.has_header
     header: list[str] = []
+    count = 0  # Invalid rows count too, so that correcting one does not change the keys of the others.
     for location, row in (
         _rows_of_sheet(layout, layout.sheet, advance) if layout.sheet else _rows(path, layout, advance)
     ):
         if isinstance(row, csv.Error):
             yield RecordError(location, _reason(row))
+            count += not is_header
             is_header = False  # if the header was still expected, this row was it
         elif dialect.is_empty(row):
             continue
@@ -47,7 +49,8 @@ def read(
                 )
             yield RecordError(location, "the header is repeated, probably because several files were concatenated")
         else:
-            yield _record(location, row, layout, prefix)
+            count += 1
+            yield _record(location, count, row, layout, prefix)
 
 
 def _rows_of_sheet(
@@ -107,7 +110,7 @@ def _reason(error: csv.Error) -> str:
     return f"{error} (a quotation mark within a cell must be doubled)"
 
 
-def _record(location: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:
+def _record(location: int, count: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:
     width = len(layout.columns)
     if len(row) != width:
         row = dialect.trimmed(row, width)
@@ -122,7 +125,8 @@ def _record(location: int, row: list[str], layout: TableLayout, prefix: str) -> 
     if layout.is_escaped:
         row = [formulas.unescape(cell) for cell in row]
     try:
-        key = join_key([row[number] for number in layout.keys], layout.separator)
+        parts = [row[number] for number in layout.keys]
+        key = join_key([*parts, row_key(count)] if layout.number_rows else parts, layout.separator)
         return make_record(location, prefix, key, _value(row, layout))
     except ValueError as error:
         return RecordError(location, str(error))

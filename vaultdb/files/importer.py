@@ -12,6 +12,7 @@ from vaultdb import limits
 from vaultdb.errors import shown
 from vaultdb.files.encoding import ProgressCallback
 from vaultdb.files.journal import ImportJournal
+from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import (
     DuplicateFinder,
     Fingerprint,
@@ -27,13 +28,13 @@ GROUP_RECORDS = 1_000
 GROUP_BYTES = limits.MIB
 FAULTS_SHOWN = 20
 _SUMS = re.compile(r"(^|[/:])((grand|sub)[ -]?)?(totals?|sum|summe|gesamt|somme|totale|suma)$", re.IGNORECASE)
-_ODD_KEYS = {
-    "begin or end with a space": re.compile(r"(^|[/:])\s|\s$"),
-    "look like numbers that a spreadsheet has shortened": re.compile(r"(?<![\w.])\d(\.\d+)?E\+\d\d$"),
-}
+_SHORTENED = re.compile(r"(?<![\w.])\d(\.\d+)?E\+\d\d$")
 
 
 class RecordSource(Protocol):
+    @property
+    def options(self) -> ImportOptions: ...
+
     def records(self, advance: ProgressCallback | None = None) -> Iterator[ImportRecord | RecordError]: ...
 
 
@@ -61,6 +62,7 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
     fingerprint, repeated = Fingerprint(), DuplicateFinder()
     faults: list[RecordError] = []
     odd: dict[str, str] = {}
+    odd_keys = _odd_keys(source.options)
     last: ImportRecord | None = None
     count = faults_all = 0
     for found in source.records(advance):
@@ -72,7 +74,7 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
         count += 1
         last = found
         fingerprint.add(found)
-        for what, pattern in _ODD_KEYS.items():
+        for what, pattern in odd_keys.items():
             if what not in odd and pattern.search(found.key):
                 odd[what] = f"some keys {what}, such as {shown(found.key)}"
         if not last_wins:
@@ -84,6 +86,17 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
     return CheckResult(
         count, fingerprint.text(), tuple(faults), faults_all + len(pairs), len(pairs), tuple(odd.values())
     )
+
+
+def _odd_keys(options: ImportOptions) -> dict[str, re.Pattern[str]]:
+    """Return the patterns of keys that are probably unintended, by their description."""
+    patterns = {
+        "begin or end with a space": re.compile(rf"^({re.escape(options.prefix)})?\s|\s$"),
+        "look like numbers that a spreadsheet has shortened": _SHORTENED,
+    }
+    if len(options.keys) + options.number_rows > 1 and (separator := re.escape(options.separator)):
+        patterns["have a space next to a separator"] = re.compile(rf"\s{separator}|{separator}\s")
+    return patterns
 
 
 def _repetitions(source: RecordSource, pairs: list[tuple[int, int]]) -> Iterator[RecordError]:

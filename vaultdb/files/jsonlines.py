@@ -10,6 +10,7 @@ import base64
 import json
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from json.decoder import scanstring  # type: ignore[attr-defined]
 from pathlib import Path
@@ -17,7 +18,7 @@ from pathlib import Path
 from vaultdb.errors import shown
 from vaultdb.files import encoding
 from vaultdb.files.encoding import ProgressCallback
-from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, row_key
 
 BASE64 = "value_base64"
 """The name of the JSON field or CSV column that holds binary values."""
@@ -96,14 +97,17 @@ def read(
     advance: ProgressCallback | None = None,
     *,
     is_document: bool = False,
+    number_rows: bool = False,
 ) -> Iterator[ImportRecord | RecordError]:
     """Yield a record or an error for each non-empty line. `values` names the fields that make up the value; the default
-    is `value`, or all fields except the key.
+    is `value`, or all fields except the key. The first record decides between these two for the whole file.
     """
     lines = encoding.lines(path, coding, advance)
+    count, is_export = 0, None
     for location, line in _objects(lines) if is_document else enumerate(lines, 1):
         if not line.strip():
             continue
+        count += 1
         if message := encoding.decoding_error(line, coding):
             yield RecordError(location, message)
             continue
@@ -111,20 +115,44 @@ def read(
             # concatenated files may each start with a byte order mark
             fields = fields_of(line.rstrip("\r\n").removeprefix("\ufeff"))
             if fields.keys() in _SCAN_FRAME_FIELDS:
+                count -= 1
                 continue
-            if _KEY_BASE64 in fields and "key" not in fields and not keys:
+            if _KEY_BASE64 in fields and "key" not in fields and not keys and not number_rows:
                 raise ValueError(
                     "the key is not UTF-8, so it cannot be imported; only a Redis client can write such a key"
                 )
-            names = tuple(_name_in(fields, name) for name in keys) or ("key",)
-            key = join_key([_text(fields, name) for name in names], separator)
-            yield make_record(
-                location, prefix, key, _value(fields, names, tuple(_name_in(fields, name) for name in values))
-            )
+            names = tuple(_name_in(fields, name) for name in keys) or (() if number_rows else ("key",))
+            parts = [_text(fields, name) for name in names]
+            key = join_key([*parts, row_key(count)] if number_rows else parts, separator)
+            value = _value(fields, names, tuple(_name_in(fields, name) for name in values))
+            if not values and names == ("key",):
+                is_export = _check_shape(fields, is_export)
+            yield make_record(location, prefix, key, value)
         except json.JSONDecodeError as error:
             yield RecordError(location, f"not a JSON object: {error.msg} at column {error.pos + 1}")
         except (ValueError, RecursionError) as error:
             yield RecordError(location, str(error))
+
+
+def _check_shape(fields: dict[str, str], was_export: bool | None) -> bool:
+    """Return whether an object has only the fields of an export. Raises ValueError if the earlier ones differ."""
+    extra = [name for name in fields if name not in _EXPORT_FIELDS]
+    advice = "choose the fields with --value, as in `--value value`"
+    if was_export and extra:
+        raise ValueError(f"the field {shown(extra[0])} would make this value a JSON object, unlike the first; {advice}")
+    if was_export is False and not extra:
+        raise ValueError(f"this value is a single field, but the first is a JSON object of several; {advice}")
+    return not extra
+
+
+def has_extra_fields(path: Path, coding: str, *, is_document: bool) -> bool:
+    """Return whether the first object has fields that an export does not have."""
+    lines = encoding.lines(path, coding)
+    with suppress(ValueError, RecursionError, UnreadableFile):  # `read` reports these.
+        for _, line in _objects(lines) if is_document else enumerate(lines):
+            if line.strip():
+                return not fields_of(line.strip()).keys() <= _EXPORT_FIELDS
+    return False
 
 
 def fields_of(line: str) -> dict[str, str]:

@@ -26,7 +26,7 @@ from vaultdb.errors import shown
 from vaultdb.files import dialect, encoding, formulas
 from vaultdb.files.encoding import TextEncoding
 from vaultdb.files.jsonlines import BASE64
-from vaultdb.files.records import UnreadableFile
+from vaultdb.files.records import ROW_NUMBER, UnreadableFile
 from vaultdb.files.workbook import WorkbookSheet
 
 _SAMPLE_LINES = 1_000
@@ -51,6 +51,8 @@ class ImportOptions:
     """The value columns, by name or number."""
     prefix: str = ""
     sheet: str | None = None
+    number_rows: bool = False
+    """Whether the number of each row is its key, or the last part of its key if there are key columns."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,7 @@ class TableLayout:
     is_base64: bool = False
     sheet: WorkbookSheet | None = None
     """The sheet, if the source is a workbook. The encoding and the delimiter are then unused."""
+    number_rows: bool = False
 
     def describe(self) -> str:
         guess = f' (a guess from "{self.coding.guessed_from}")' if self.coding.guessed_from else ""
@@ -91,7 +94,7 @@ class TableLayout:
 
     @property
     def key_name(self) -> str:
-        return self.separator.join(self.columns[number] for number in self.keys)
+        return self.separator.join([self.columns[number] for number in self.keys] + [ROW_NUMBER] * self.number_rows)
 
 
 def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLayout:
@@ -161,7 +164,7 @@ def _layout_of_rows(
         )
     return TableLayout(
         coding, delimiter, has_header, skip, columns, keys, values, is_object, options.separator, has_spaces,
-        is_escaped, is_base64, sheet,
+        is_escaped, is_base64, sheet, options.number_rows,
     )  # fmt: skip
 
 
@@ -188,14 +191,14 @@ def _choose_columns(
     By default the key is the column named `key`, or else the first one, and the value is all others. `margin` is the
     number of empty columns left of the table.
     """
-    if len(columns) < 2:
+    if len(columns) < 2 and not options.number_rows:
         raise UnreadableFile(
             "found only one column, but a key column and a value column are required; check --delimiter"
         )
     lower = [name.lower() for name in columns]
-    keys = tuple(_position(columns, name) for name in options.keys) or (
-        lower.index("key") if "key" in lower else margin,
-    )
+    keys = tuple(_position(columns, name) for name in options.keys)
+    if not keys and not options.number_rows:
+        keys = (lower.index("key") if "key" in lower else margin,)
     if options.values:
         return keys, tuple(_position(columns, name) for name in options.values)
     others = tuple(number for number in range(margin, len(columns)) if number not in keys)
@@ -204,7 +207,7 @@ def _choose_columns(
             "every column is part of the key, so none is left for the value; choose a value column with --value"
         )
     named = [columns[number] for number in others if lower[number] in ("value", BASE64)]
-    if "key" in lower and named and len(others) > 1:
+    if keys and "key" in lower and named and len(others) > 1:
         every = " ".join(f"--value {shlex.quote(columns[number])}" for number in others)
         raise UnreadableFile(
             f"several columns could hold the value; use `--value {named[0]}` to import the column {shown(named[0])}, or"

@@ -49,6 +49,14 @@ def join_key(parts: Sequence[str], separator: str) -> str:
     return separator.join(parts)
 
 
+ROW_NUMBER = "the row number"
+
+
+def row_key(number: int) -> str:
+    """Format a row's number as a part of its key, so that the keys sort like the rows."""
+    return f"{number:09}"
+
+
 def make_record(location: Location, prefix: str, key: str, value: str | bytes) -> ImportRecord | RecordError:
     """Return a record with `prefix` before its key, or an error if the cluster would reject the key or value."""
     if not key:

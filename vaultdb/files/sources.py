@@ -13,7 +13,7 @@ from typing import Any, BinaryIO, Literal
 from vaultdb.files import csv_reader, directory, disk_space, encoding, jsonlines, layout, workbook
 from vaultdb.files.encoding import ProgressCallback, TextEncoding
 from vaultdb.files.layout import ImportOptions, TableLayout
-from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
+from vaultdb.files.records import ROW_NUMBER, ImportRecord, RecordError, UnreadableFile
 
 FileFormat = Literal["csv", "jsonl", "directory"]
 FORMATS: tuple[FileFormat, ...] = ("csv", "jsonl", "directory")
@@ -40,7 +40,7 @@ class ImportSource:
         if self.coding is not None:
             return jsonlines.read(
                 self.path, self.coding.name, options.keys, options.separator, options.values, prefix, advance,
-                is_document=self.is_document,
+                is_document=self.is_document, number_rows=options.number_rows,
             )  # fmt: skip
         return directory.read(self.path, prefix, advance)
 
@@ -49,8 +49,10 @@ class ImportSource:
             return self.layout.describe()
         if self.coding is None:
             return "a directory; key: the path of a file; value: its bytes"
-        value = ", ".join(self.options.values) or ("all other fields" if self.options.keys else "value")
-        key = self.options.separator.join(self.options.keys) or "key"
+        keys = [*self.options.keys] + [ROW_NUMBER] * self.options.number_rows
+        is_object = keys or jsonlines.has_extra_fields(self.path, self.coding.name, is_document=self.is_document)
+        value = ", ".join(self.options.values) or ("all other fields" if is_object else "value")
+        key = self.options.separator.join(keys) or "key"
         form = "a JSON document" if self.is_document else "JSON Lines"
         return f"{form} in {self.coding.name}; key: {key}; value: {value}"
 

@@ -14,11 +14,11 @@ from typing import Any
 
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.workload.base import WorkloadState
-from bench.checkers.history import Changes, RecordedOp, State, put
+from bench.checkers.history import Changes, RecordedOp, State, put, removed
 from bench.checkers.violations import ConsistencyViolation
 from bench.checkers.watches import WatchTrace
 from vaultdb.client import AsyncClient
-from vaultdb.client._core.requests import NodeReply, PutMany
+from vaultdb.client._core.requests import NodeReply, Put, PutMany, Txn
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import Rejected, Undecided
 from vaultdb.runtime.clock import monotonic_ns
@@ -28,6 +28,7 @@ _KIND = "FeedFlush"
 _PREFIX = "conflated/"
 _SYMBOLS = 3
 _BURST_MAX = 5
+_DELETE_CHANCE = 0.1
 _BURSTS_PER_FEED = 20
 _INTERVAL_S = 0.1
 """The mean time between two bursts of quotes."""
@@ -36,13 +37,14 @@ _INTERVAL_S = 0.1
 @dataclass(frozen=True)
 class FeedBatchOp:
     pairs: tuple[tuple[str, str], ...]
+    deleted: tuple[str, ...] = ()
 
     @property
     def keys(self) -> frozenset[str]:
-        return frozenset(dict(self.pairs))
+        return frozenset((*dict(self.pairs), *self.deleted))
 
-    def step(self, _state: State) -> tuple[object, Changes]:
-        return None, put(dict(self.pairs))
+    def step(self, state: State) -> tuple[object, Changes]:
+        return None, {**put(dict(self.pairs)), **removed([key for key in self.deleted if key in state])}
 
 
 @dataclass(frozen=True)
@@ -59,9 +61,11 @@ def _recording(client: AsyncClient[str], client_id: int, record: ClientRecord) -
     executor: Any = client._calls.executor
     write = executor.write
 
-    def recorded(request: PutMany, timeout_s: float, **options: Any) -> Steps[NodeReply]:
-        pairs = tuple(zip(request.keys, map(bytes.decode, request.values), strict=True))
-        operation = RecordedOp(client_id, FeedBatchOp(pairs), monotonic_ns())
+    def recorded(request: PutMany | Txn, timeout_s: float, **options: Any) -> Steps[NodeReply]:
+        writes = (request.txn() if isinstance(request, PutMany) else request).then
+        pairs = tuple((one.key, one.value.decode()) for one in writes if isinstance(one, Put))
+        deleted = tuple(one.key for one in writes if not isinstance(one, Put))
+        operation = RecordedOp(client_id, FeedBatchOp(pairs, deleted), monotonic_ns())
         record.operations.append(operation)
         try:
             reply: NodeReply = yield from write(request, timeout_s, **options)
@@ -85,15 +89,19 @@ async def publish(
     """Publishes quotes through one feed after another, until `stopping` is set."""
     client, rng = _recording(client, workload.client, record), workload.rng
     while not stopping.is_set():
-        latest, started_ns = {}, monotonic_ns()
+        latest: dict[str, str | None] = {}
+        started_ns = monotonic_ns()
         try:
             async with client.feed(max_delay_s=max_delay_s) as feed:
                 for _ in range(_BURSTS_PER_FEED):
                     await asyncio.sleep(rng.uniform(0, 2 * _INTERVAL_S))
                     for _ in range(rng.randint(1, _BURST_MAX)):
                         key = f"{_PREFIX}{workload.client}/{rng.randrange(_SYMBOLS)}"
-                        latest[key] = workload.value()
-                        feed.put(key, latest[key])
+                        latest[key] = value = workload.value()
+                        feed.put(key, value)
+                        if rng.random() < _DELETE_CHANCE:
+                            latest[key] = None
+                            feed.delete(key)
                 revision = await feed.flush()
         except Undecided as error:
             record.count_error(_KIND, error)

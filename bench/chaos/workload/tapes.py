@@ -2,6 +2,7 @@
 
 The model keeps the tape's counter under an internal key, so every number, and the absence of gaps, is checked like any
 other output. A consumer's commit must continue exactly where the last commit ended, with the values that were appended.
+Consumers also repeat batches, and commit them from several tasks, of which the client must refuse all but one.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from bench.chaos.workload.base import SingleKeyOp, WorkloadState
 from bench.chaos.workload.locks import TTL_S, AcquireOp
 from bench.checkers.history import Changes, EndOp, ModelLease, RecordedOp, State, binding, put, removed
 from vaultdb.client import AsyncClient, AsyncConsumer, Key
-from vaultdb.errors import Gap, Unknown, VaultError
+from vaultdb.errors import BadRequest, Gap, Lost, Unknown, VaultError
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 TAPE = "tape/"
@@ -28,6 +29,7 @@ _WAIT_S = 5.0
 _PAUSE_S = 0.5
 _POLLS_MAX = 20
 _TTL_CHANCE = 0.2
+_MISTAKE_CHANCE = 0.3
 _TRIM_CHANCE = 0.3
 _TRIMMED_MAX = 1_000
 """Later entries are never trimmed, so that each trim is a single write."""
@@ -172,17 +174,34 @@ class ConsumerClient:
             values = [None] * (gap.last - gap.first + 1)
         if not values:
             return
-        operation = RecordedOp(self._workload.client, CommitOp(owner, after, tuple(values)), monotonic_ns())
+        commit = CommitOp(owner, after, tuple(values))
+        if self._workload.rng.random() < _MISTAKE_CHANCE:
+            await self._commit_repeatedly(consumer, commit)
+        else:
+            await self._commit(consumer, commit, None)
+        if 0 < after <= _TRIMMED_MAX and self._workload.rng.random() < _TRIM_CHANCE:
+            trim = RecordedOp(self._workload.client, TrimOp(after), monotonic_ns())
+            self._record.operations.append(trim)  # After an error, its outcome stays unknown.
+            trim.output = await self._client.trim(TAPE, through=after)
+            trim.returned_ns = monotonic_ns()
+
+    async def _commit_repeatedly(self, consumer: AsyncConsumer[str], commit: CommitOp) -> None:
+        """Commits a batch from three tasks, and then once more. The checkers see every commit that is not refused."""
+        errors: list[BaseException | None] = []
+        for tasks in (3, 1):
+            calls = [self._commit(consumer, commit, consumer.position) for _ in range(tasks)]
+            errors += await asyncio.gather(*calls, return_exceptions=True)
+        for error in filter(None, errors):
+            if None not in errors or not isinstance(error, BadRequest | Lost):
+                raise error
+
+    async def _commit(self, consumer: AsyncConsumer[str], commit: CommitOp, through: int | None) -> None:
+        operation = RecordedOp(self._workload.client, commit, monotonic_ns())
         try:
-            outcome = await consumer.commit(then=Key(CONSUMED).increment(len(values)))
+            outcome = await consumer.commit(then=Key(CONSUMED).increment(len(commit.values)), through=through)
         except Unknown:
             self._record.operations.append(operation)
             raise
         operation.returned_ns, operation.output, operation.revision = monotonic_ns(), True, outcome.revision
         self._record.operations.append(operation)
         self._record.outcomes["Consume", DONE] += 1
-        if 0 < after <= _TRIMMED_MAX and self._workload.rng.random() < _TRIM_CHANCE:
-            trim = RecordedOp(self._workload.client, TrimOp(after), monotonic_ns())
-            self._record.operations.append(trim)  # After an error, its outcome stays unknown.
-            trim.output = await self._client.trim(TAPE, through=after)
-            trim.returned_ns = monotonic_ns()

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
+import re
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.certificates import made_certificates
+from tests.client import test_batches_and_locks, test_contract, test_feeds, test_mirror, test_ranges, test_tapes
+from tests.client.conftest import HISTORY_REVISIONS, connect
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
@@ -32,7 +37,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]
         kept.write(TOKEN)
     security |= {"security.root_token_sha256": tokens.digest_of(TOKEN), "security.tokens": "true"}
     security |= {"security.token_file": f"{directory}/root.token"}
-    with PatientCluster(1, settings=security) as running:
+    with PatientCluster(1, settings=security | {"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
         yield f"127.0.0.1:{running.base_port}", f"{directory}/ca.crt"
 
 
@@ -146,3 +151,40 @@ def test_tasks_reload_the_token_from_its_file(secure: tuple[str, str], rotation:
             assert await client.get("tasks") == b"%d" % total
 
     asyncio.run(main())
+
+
+@pytest.fixture
+def address(secure: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setenv("VAULTDB_CACERT", secure[1])
+    monkeypatch.setenv("VAULTDB_TOKEN", TOKEN)
+    with Client(secure[0]) as client:
+        client.delete_range(everything=True)
+    return secure[0]
+
+
+@pytest.fixture(params=[f"{kind}-{way}" for kind in ("blocking", "asynchronous") for way in ("http", "native")])
+def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    yield from connect(request, monkeypatch)
+
+
+# The tests of streams run here again, with this module's `client`.
+globals().update(
+    (name, test)
+    for module in (test_batches_and_locks, test_contract, test_feeds, test_mirror, test_ranges, test_tapes)
+    for name, test in vars(module).items()
+    if name.startswith("test_")
+    and inspect.signature(test).parameters.keys() & {"client", "node"} == {"client"}
+    and re.search(r"\.(watch|mirror|consume|feed)\(", inspect.getsource(test))
+)
+
+
+def test_poll_returns_the_entries_that_have_arrived_together(client: Any) -> None:
+    tape, sizes = f"{uuid.uuid4().hex}/", []
+    with client.consume(tape, "risk", ttl_s=3_600) as consumer, client.watch(tape) as events:
+        consumer.poll(wait_s=0)
+        for _ in range(20):
+            client.append(tape, b"")
+            next(events)  # The node sends each entry by itself.
+        while sum(sizes) < 20:
+            sizes.append(len(consumer.poll()))
+    assert len(sizes) <= 4

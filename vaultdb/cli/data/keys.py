@@ -105,6 +105,11 @@ def read_value(value: str | None, *, is_hex: bool) -> bytes:
     return output.from_hex(given) if is_hex else given
 
 
+def given_bounds(low: object, high: object) -> dict[str, Any]:
+    """Return the keyword arguments for the bounds of an increment that are not None."""
+    return {name: bound for name, bound in (("min", low), ("max", high)) if bound is not None}
+
+
 def amount(text: str | int) -> int | Decimal:
     """Parse a number of `incr`, which is decimal if it has a point or an exponent. Raises BadParameter."""
     if decimals.has_point_or_exponent(str(text).encode(errors="replace")):
@@ -127,7 +132,7 @@ def incr(client: Client[bytes], key: str, by: Any, low: Any, high: Any, as_json:
 
     If N or a bound has a decimal point, the sum is an exact decimal.
     """
-    _print_number(key, value=printable(client.increment(key, by, min=low, max=high)), as_json=as_json)
+    _print_number(key, value=printable(client.increment(key, by, **given_bounds(low, high))), as_json=as_json)
 
 
 def printable(number: int | Decimal) -> int | str:

@@ -21,7 +21,7 @@ import click
 from vaultdb import decimals
 from vaultdb.cli import output
 from vaultdb.cli.console import DataCommand
-from vaultdb.cli.data.keys import amount
+from vaultdb.cli.data.keys import amount, given_bounds
 from vaultdb.cli.durations import Duration
 from vaultdb.client._core.requests import Comparison, KeyRange, Operation, RangeState, key_of
 from vaultdb.client.expressions import Key
@@ -143,7 +143,7 @@ def _get(key: str) -> Operation:
 @click.option("--min", "low", type=amount, metavar="N")
 @click.option("--max", "high", type=amount, metavar="N")
 def _increment(key: str, by: Any, low: Any, high: Any) -> Operation:
-    return Key(key).increment(by, min=low, max=high)
+    return Key(key).increment(by, **given_bounds(low, high))
 
 
 @click.command(cls=DataCommand, add_help_option=False)

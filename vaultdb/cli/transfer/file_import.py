@@ -125,7 +125,8 @@ def _refusal(checked: CheckResult, *, skip_bad: bool) -> str:
     if (unreadable := checked.faults_all - checked.repeated) and not skip_bad:
         reasons.append(f"{pluralize(unreadable, 'invalid row')} (leave them out with --skip-bad)")
     if checked.repeated:
-        reasons.append(f"{pluralize(checked.repeated, 'repeated key')} (keep the last value with --last-wins)")
+        advice = "keep the last value with --last-wins, or every row with --number-rows"
+        reasons.append(f"{pluralize(checked.repeated, 'repeated key')} ({advice})")
     return f"nothing was written, because there are errors: {' and '.join(reasons)}" if reasons else ""
 
 

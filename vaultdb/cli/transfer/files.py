@@ -54,6 +54,7 @@ _separator = click.option(
     multiple=True,
     help="Column with the key, by name or number; default: key, or the first. Repeat it to join several.",
 )
+@click.option("--number-rows", is_flag=True, help="Use the row number as the key, or append it to the --key columns.")
 @_separator
 @click.option(
     "--value",
@@ -79,7 +80,7 @@ def import_file(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
     file: str, kind: str | None, keys: tuple[str, ...], separator: str, values: tuple[str, ...], prefix: str,
     coding: str | None, delimiter: str | None, header: bool | None, columns: tuple[str, ...],
-    sheet: str | None, skip: int,
+    sheet: str | None, skip: int, number_rows: bool,
     last_wins: bool, skip_bad: bool, only_check: bool, resume: bool, restart: bool, as_json: bool,
 ) -> None:  # fmt: skip
     """Import keys from CSV, Excel, JSON or a directory of files. FILE can be - for standard input.
@@ -96,7 +97,9 @@ def import_file(
     from vaultdb.cli.transfer import file_import
     from vaultdb.files.layout import ImportOptions
 
-    import_options = ImportOptions(coding, delimiter, header, skip, columns, keys, separator, values, prefix, sheet)
+    import_options = ImportOptions(
+        coding, delimiter, header, skip, columns, keys, separator, values, prefix, sheet, number_rows
+    )
     file_import.run(
         options, nodes, cacert, file, kind, import_options, last_wins=last_wins, skip_bad=skip_bad,
         only_check=only_check, resume=resume, restart=restart, as_json=as_json,

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
+from vaultdb.client._core.amounts import WholeAmount
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable, unreadable_error
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher, read_range
@@ -46,7 +47,7 @@ from vaultdb.client._core.requests import (
     value_of,
 )
 from vaultdb.client._core.steps import Steps
-from vaultdb.client.codecs import BUILT_IN, BYTES, Codec, codec_of, reads_decimal_text
+from vaultdb.client.codecs import BUILT_IN, BYTES, Codec, codec_of, reads_decimal_text, reads_decimals
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
 from vaultdb.errors import BadRequest, Incomplete, Unreadable, VaultError
@@ -135,12 +136,19 @@ class ClientCalls(Generic[V]):
         """Build an increment request. Raises BadRequest if an argument is invalid, or if the codec cannot decode the
         decimal text in which nodes store the sum.
         """
+        return self._for_codec(increment_of(key, by, min, max, self.executor.retry_log))
+
+    def _for_codec(self, increment: Increment) -> Increment:
+        key, by, _, _ = increment
         if not reads_decimal_text(self.codec):
             raise BadRequest(
                 f"cannot increment {key!r}, because counters are stored as decimal text, which the {self.codec.name}"
                 " codec would misread; use `client.using(codec=JSON)` for this key"
             )
-        return increment_of(key, by, min, max)
+        if type(by) is int and reads_decimals(self.codec):
+            self.executor.decimal_support.is_needed = True
+            return increment._replace(by=WholeAmount(by))
+        return increment
 
     def append(self, prefix: str, value: V, ttl_s: float | None) -> Append:
         return Append(prefix_of(prefix), self.encode(value), ttl_ms_of(ttl_s))
@@ -252,7 +260,7 @@ class ClientCalls(Generic[V]):
         if isinstance(given, Put | Append):
             return given._replace(value=self._for_key(given.key).encode(given.value))
         if isinstance(given, Increment):
-            return self._for_key(given.key).increment(*given)
+            return self._for_key(given.key)._for_codec(given)
         if not isinstance(given, Operation):
             raise BadRequest(f"expected an operation such as Key('a').put(value), not {given!r}")
         return given

@@ -15,6 +15,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.client._core import forks
+from vaultdb.client._core.amounts import DecimalSupport
 from vaultdb.client._core.batch_retries import Attempts, BatchSender, TxnSupport, final_results, has_written, undecided
 from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
@@ -128,6 +129,7 @@ class RequestExecutor:
         self.proofs = FreshnessProofs(age_ns or now_ns)
         self.retry_log = RetryLog()
         self.txn_support = TxnSupport(now_ns)
+        self.decimal_support = DecimalSupport(now_ns)
         self.batcher: Callable[[], Any] = lambda: None
         """A weak reference to the client's batcher, so that the connections are closed when the client is dropped."""
         self._calls = 0
@@ -180,6 +182,13 @@ class RequestExecutor:
         before each attempt. If it returns false, the write ends as if it had timed out.
         """
         budget = RetryBudget(self, timeout_s, is_wanted)
+        if not self.decimal_support.is_needed:
+            return (yield from self._write(request, timeout_s, budget, once))
+        read = partial(self.read, timeout_s=timeout_s)
+        write = partial(self._write, timeout_s=timeout_s, budget=budget, once=once)
+        return (yield from self.decimal_support.write(request, read, write))
+
+    def _write(self, request: WriteRequest, timeout_s: float, budget: RetryBudget, once: bool) -> Steps[NodeReply]:
         sessions = self._process_state().sessions
         if not once:
             yield from self.fence(request, timeout_s)

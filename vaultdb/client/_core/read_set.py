@@ -10,15 +10,20 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from vaultdb import limits
 from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
+from vaultdb.client._core.prefetch import MISSING, Prefetched, Row, prefetch
 from vaultdb.client._core.ranges import Paginator
 from vaultdb.client._core.requests import Comparison, GetMany, KeyRange, KeyState, RangeState, ScanPage, key_of
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.client._core.turns import Waiter, queues_of
-from vaultdb.errors import BadRequest, Compacted, CursorExpired, TooLarge
+from vaultdb.errors import BadRequest, Compacted, CursorExpired, Forbidden, TooLarge
 
-Row = tuple[str, bytes, int]
-
+_SINGLE_KEYS_MAX = 16
+"""The most historical reads of keys in one run. Each makes a node search its history, so a retry is soon cheaper."""
+_SPANNED_KEYS_MAX = 10_000
+"""Several keys are read with one historical scan, if no more keys than this lie between them."""
+_PREFETCHED_SCANS_MAX = 100
 _REVERSED_KEYS_MAX = 1_000
 """Historical scans run only forwards, so the client reverses the range, if it has no more keys than this."""
 
@@ -31,20 +36,22 @@ class ReadSet:
         executor: RequestExecutor,
         left_s: Callable[[], float],
         new_waiter: Callable[[], Waiter],
-        revision: int | None,
+        prefetched: Prefetched | None,
     ) -> None:
-        """With `revision`, the reads return the state at that revision for as long as the history can provide it."""
+        """With `prefetched`, the reads return the state at its revision, for as long as it or the history has that."""
         self._executor = executor
         self._left_s = left_s
         self._new_waiter = new_waiter
-        self._revision = revision
+        self._prefetched = prefetched
+        self._single_keys_left = _SINGLE_KEYS_MAX
+        self._scans: list[ScanPage] = []
         self.keys: dict[str, KeyState] = {}
         self._ranges: dict[RangeState, list[Comparison]] = {}
 
     @property
     def is_consistent(self) -> bool:
         """Whether the reads are known to come from one state without asking a node."""
-        return self._revision is not None or len(self.keys) + len(self._ranges) <= 1
+        return self._prefetched is not None or len(self.keys) + len(self._ranges) <= 1
 
     def comparisons(self) -> list[Comparison]:
         """Return the conditions under which every read would return the same again."""
@@ -56,23 +63,52 @@ class ReadSet:
         spans = {one.span for one in self._ranges for key in written if contains(one.span, key)}
         return {*spans, *(key for key in written if key in self.keys)}
 
+    def prefetch(self, earlier: Sequence[ReadSet], revision: int) -> Steps[Prefetched]:
+        """Read again what this run and the `earlier` ones have read, all at one revision from `revision` on."""
+        runs = [self, *reversed(earlier)]
+        keys = [*{key: None for run in runs for key in run.keys}][: limits.COMMAND_OPERATIONS_MAX]
+        scans = {(page.range, page.limit, page.reverse): page for run in runs for page in run._scans}
+        pages = [*scans.values()][:_PREFETCHED_SCANS_MAX]
+        return prefetch(self._executor, self._left_s, self._current_rows, keys, pages, revision)
+
     def fetch(self, keys: Sequence[str]) -> Steps[None]:
         """Add those of `keys` to `self.keys` that have not been read yet."""
+        if self._prefetched is not None:
+            self.keys |= {key: state for key in keys if (state := self._prefetched.get(key))}
         if not (keys := [key for key in keys if key not in self.keys]):
             return
         batcher = self._executor.batcher()
         assert batcher is not None
         states = yield WaitStep(partial(batcher.submit, GetMany(keys, with_revisions=True)), self._left_s())
-        for key, state in zip(keys, states, strict=True):
-            if self._revision is None or 0 < state.revision <= self._revision:
-                self.keys.setdefault(key, state)
-            else:
-                rows = yield from self._rows(ScanPage(KeyRange.of_key(key)))
-                self.keys.setdefault(key, KeyState(*rows[0][1:]) if rows else KeyState(None, 0))
+        found = dict(zip(keys, states, strict=True))
+        if self._prefetched is not None:
+            revision = self._prefetched.revision
+            if changed := [key for key, state in found.items() if not 0 < state.revision <= revision]:
+                found |= yield from self._earlier_states(changed, revision)
+        for key, state in found.items():
+            self.keys.setdefault(key, state)
+
+    def _earlier_states(self, keys: Sequence[str], revision: int) -> Steps[dict[str, KeyState]]:
+        """Return the states of `keys` at `revision`. If that fails, return none, and stop reading at that revision."""
+        is_few = len(keys) <= self._single_keys_left
+        spans = [*map(KeyRange.of_key, keys)] if is_few else [KeyRange(None, min(keys), max(keys) + "\0")]
+        self._single_keys_left -= len(spans)
+        rows: list[Row] = []
+        if self._single_keys_left >= 0:
+            with suppress(Compacted, BadRequest, Forbidden, TooLarge):
+                for span in spans:
+                    page = ScanPage(span, limit=_SPANNED_KEYS_MAX, at={"at_revision": revision})
+                    rows += (yield from self._all_pages(page))[1]
+                if len(rows) < _SPANNED_KEYS_MAX:
+                    states = {row[0]: KeyState(*row[1:]) for row in rows}
+                    return {key: states.get(key, MISSING) for key in keys}
+        self._prefetched = None
+        return {}
 
     def scan(self, span: KeyRange, limit: int | None, reverse: bool) -> Steps[list[Row]]:
         """Read a range. If it has `limit` keys or more, only the part up to the last one read must stay unchanged."""
-        rows = yield from self._rows(ScanPage(span, limit=limit, reverse=reverse))
+        rows = yield from self._rows(page := ScanPage(span, limit=limit, reverse=reverse))
+        self._scans.append(page)
         if len(rows) == limit:
             last, _, _ = rows[-1]
             try:
@@ -88,30 +124,35 @@ class ReadSet:
         return rows
 
     def _rows(self, first: ScanPage) -> Steps[list[Row]]:
-        if self._revision is not None:
-            past = first._replace(at={"at_revision": self._revision})
+        if self._prefetched is not None:
+            if (rows := self._prefetched.scan(first)) is not None:
+                return rows
+            past = first._replace(at={"at_revision": self._prefetched.revision})
             with suppress(Compacted, BadRequest):  # The first releases have no historical scans.
                 if not first.reverse:
-                    return (yield from self._all_pages(past))
-                rows = yield from self._all_pages(past._replace(reverse=False, limit=_REVERSED_KEYS_MAX + 1))
+                    return (yield from self._all_pages(past))[1]
+                _, rows = yield from self._all_pages(past._replace(reverse=False, limit=_REVERSED_KEYS_MAX + 1))
                 if len(rows) <= _REVERSED_KEYS_MAX:
                     return rows[::-1][: first.limit]
-        self._revision = None
+        self._prefetched = None
+        return (yield from self._current_rows(first))[1]
+
+    def _current_rows(self, first: ScanPage) -> Steps[tuple[int, list[Row]]]:
         while True:  # The first page raises Unavailable when the time is over.
             with suppress(CursorExpired):
                 return (yield from self._all_pages(first))
             yield SleepStep(BACKOFF_S_MIN)
 
-    def _all_pages(self, first: ScanPage) -> Steps[list[Row]]:
+    def _all_pages(self, first: ScanPage) -> Steps[tuple[int, list[Row]]]:
         return queues_of(self._executor).limit_scan(self._read_pages(first), self._new_waiter(), self._left_s())
 
-    def _read_pages(self, first: ScanPage) -> Steps[list[Row]]:
+    def _read_pages(self, first: ScanPage) -> Steps[tuple[int, list[Row]]]:
         pages = Paginator(self._executor, first, self._left_s())
         rows: list[Row] = []
         while not pages.is_exhausted:
             pages.timeout_s = self._left_s()
             rows += (yield from pages.next()).rows
-        return rows
+        return pages.revision, rows
 
 
 def contains(span: KeyRange, key: str) -> bool:

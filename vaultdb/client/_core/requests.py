@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, SupportsIndex
 
 from vaultdb import decimals, limits
+from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.errors import BadRequest, TooLarge, shown
 
 
@@ -444,10 +445,25 @@ def value_of(value: object) -> bytes:
     return bytes(value)
 
 
-def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
+class _Unbounded:
+    def __repr__(self) -> str:
+        return "UNBOUNDED"
+
+
+UNBOUNDED: Any = _Unbounded()
+"""The default of an increment's bounds. It differs from None, which is also the value of a missing key."""
+
+
+def increment_of(key: object, by: Any, min: Any, max: Any, log: RetryLog) -> Increment:
     """Build an increment from any integer types, including NumPy's. If one of the numbers is a Decimal, the increment
     is decimal. Raises BadRequest or TooLarge.
     """
+    if min is None or max is None:
+        log.warn_once(
+            f"this increment has {'min' if min is None else 'max'}=None, which is no bound at all; if the bound was"
+            " read from a key, that key does not exist. Omit the argument if you want no bound"
+        )
+    min, max = None if min is UNBOUNDED else min, None if max is UNBOUNDED else max
     is_decimal = isinstance(by, Decimal) or isinstance(min, Decimal) or isinstance(max, Decimal)
     convert = _decimal_of if is_decimal else index
     try:

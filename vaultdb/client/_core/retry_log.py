@@ -1,8 +1,11 @@
 """Logs a warning with the reason when calls keep being retried. Without it, a program that waits for the cluster would
-seem to hang.
+seem to hang. Also logs the likely mistakes of a program.
 """
 
 from __future__ import annotations
+
+import sys
+from types import FrameType
 
 from vaultdb.runtime.clock import NS_PER_S
 
@@ -18,6 +21,16 @@ class RetryLog:
 
     def __init__(self) -> None:
         self._next_ns = 0
+        self._warned: set[tuple[str, int, str]] = set()
+
+    def warn_once(self, message: str) -> None:
+        """Log a likely mistake, once for each line of the program that makes it."""
+        frame = sys._getframe()
+        while frame.f_back is not None and is_library(frame):
+            frame = frame.f_back
+        if (warning := (frame.f_code.co_filename, frame.f_lineno, message)) not in self._warned:
+            self._warned.add(warning)
+            warn("%s:%s: %s", *warning)
 
     def report(self, reason: object, started_ns: int, now_ns: int, deadline_ns: int) -> None:
         """Log why a call is being retried, unless it started recently, its deadline has passed, or a warning was just
@@ -30,7 +43,15 @@ class RetryLog:
         warn("%s; trying again for up to %.0f s", reason, max(left_s, 1))
 
 
+def is_library(frame: FrameType) -> bool:
+    """Return whether a frame belongs to the client, and not to the program that uses it."""
+    return str(frame.f_globals.get("__name__")).startswith(("vaultdb.client.", "contextlib"))
+
+
 def warn(message: str, *arguments: object) -> None:
+    if sys.is_finalizing():  # Nothing can be imported any more.
+        sys.stderr.write(message % arguments + "\n")
+        return
     from logging import getLogger  # imported late, because few programs get here
 
     getLogger(LOGGER).warning(message, *arguments)

@@ -3,20 +3,23 @@
 The function's writes are buffered, and sent as one transaction that compares everything that it has read. That commit
 is an ordinary exactly-once write, and the function runs again only if a node has replied that a comparison failed.
 
-A run that writes nothing or raises an exception sends only the comparisons. If they fail, the next run reads at the
-revision of that check. It then needs no check, so that a key that changes all the time cannot starve it.
+A run that writes nothing or raises an exception sends only the comparisons. If they fail, everything that it has read
+is fetched again at one revision. The next run reads that copy and needs no check, so writers cannot starve it.
 """
 
 from __future__ import annotations
 
+import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
 from vaultdb import decimals
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import BACKOFF_S_MAX
-from vaultdb.client._core.read_set import ReadSet, Row, contains
+from vaultdb.client._core.prefetch import Prefetched, Row, encoded
+from vaultdb.client._core.read_set import ReadSet, contains
 from vaultdb.client._core.requests import (
     Append,
     Comparison,
@@ -30,15 +33,16 @@ from vaultdb.client._core.requests import (
     Txn,
     TxnReply,
 )
+from vaultdb.client._core.scopes import Scope
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.client._core.turns import Waiter, queues_of
 from vaultdb.client.codecs import BYTES
-from vaultdb.client.consumers import BaseConsumer, Through
+from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.locks import Lock
 from vaultdb.client.values import Outcome
 from vaultdb.errors import (
     BadRequest,
-    Conflict,
+    Contended,
     Forbidden,
     Lost,
     NotANumber,
@@ -55,6 +59,18 @@ _BACKOFF_ATTEMPTS = 8
 _TIMEOUT_STEPS = 30
 _RESERVE_SHARE = 0.1
 """No new attempt starts in this last part of the timeout, because a commit that times out has an unknown outcome."""
+_TURN_S = 0.5
+"""How long a call may keep losing to other writers while the calls behind it wait."""
+_TURN_INTERVALS = 4
+"""A call that gives up its turn stays out of the queues this many times as long as it has been in them."""
+_PREFETCHED_RUNS_MAX = 8
+
+
+class Advance(NamedTuple):
+    """A consumer, and the entry through which its position is committed."""
+
+    consumer: BaseConsumer[Any]
+    through: int | None
 
 
 class Attempt:
@@ -66,18 +82,38 @@ class Attempt:
         self.pending: dict[str, list[Put | Delete | Increment]] = {}
         """The writes of each key, from its last put or delete on."""
         self.locks: list[Lock] = []
-        self.position: tuple[BaseConsumer[Any], Through] | None = None
-        """A consumer, and the entry through which its position is committed."""
         self.is_over = False
+        self.advances: list[Advance] = []
+        self._actions: list[tuple[Scope, SingleWrite | Advance]] = []
+        self._lock = threading.RLock()
         self.result: Any = None
         self.error: BaseException | None = None
 
-    def write(self, operation: SingleWrite) -> None:
-        self.writes.append(operation)
-        if isinstance(operation, Increment):
-            self.pending.setdefault(operation.key, []).append(operation)
-        elif not isinstance(operation, Append):
-            self.pending[operation.key] = [operation]
+    def add(self, scope: Scope, action: SingleWrite | Advance) -> None:
+        with self._lock:
+            self._actions.append((scope, action))
+            if isinstance(action, Advance):
+                self.advances.append(action)
+                return
+            self.writes.append(action)
+            if isinstance(action, Increment):
+                self.pending.setdefault(action.key, []).append(action)
+            elif not isinstance(action, Append):
+                self.pending[action.key] = [action]
+
+    def roll_back(self, nested: Scope) -> None:
+        """Discard the writes of a nested function. Its reads stay, because its exception may depend on them."""
+        with self._lock:
+            if self.is_over:
+                return
+            kept = [(scope, action) for scope, action in self._actions if not scope.is_within(nested)]
+            self._actions, self.writes, self.pending, self.advances = [], [], {}, []
+            for scope, action in kept:
+                self.add(scope, action)
+
+    def end(self) -> None:
+        self.is_over = True
+        self._actions.clear()  # The scopes refer back to this attempt.
 
     def get_many(self, keys: Sequence[str]) -> Steps[list[bytes | None]]:
         """Return the values of `keys` after the buffered writes. A key that was put or deleted is not read."""
@@ -94,7 +130,7 @@ class Attempt:
             return rows[:limit]
         stored = {key: KeyState(value, revision) for key, value, revision in rows}
         merged: list[Row] = []
-        for key in sorted({*stored, *written}, key=lambda key: key.encode(errors="surrogateescape"), reverse=reverse):
+        for key in sorted({*stored, *written}, key=encoded, reverse=reverse):
             value, revision = stored.get(key, (None, 0))
             if len(merged) != limit and (value := _apply(written.get(key, ()), value)) is not None:
                 merged.append((key, value, 0 if key in written else revision))
@@ -102,12 +138,6 @@ class Attempt:
 
     def comparisons(self) -> list[Comparison]:
         return [*(lock.held for lock in self.locks), *self.reads.comparisons()]
-
-    def unwrap(self) -> Any:
-        """Return the function's result, or raise its exception."""
-        if self.error is not None:
-            raise self.error
-        return self.result
 
 
 def _apply(writes: Sequence[Put | Delete | Increment], value: bytes | None) -> bytes | None:
@@ -136,41 +166,65 @@ class TransactCall:
         self._waiter = new_waiter()
         self._prepared: dict[object, Any] = {}
         """The commits of consumers. Attempts share them, so that a conflict is not reported as a failed commit."""
-        self._revision: int | None = None
-        """The revision at which the next attempt reads, or None for the current state."""
+        self._checked_revision: int | None = None
+        """The revision at which the reads of the latest attempt were checked, if it had nothing to commit."""
+        self._outdated: deque[ReadSet] = deque(maxlen=_PREFETCHED_RUNS_MAX)
+        self._join_ns = self._executor.now_ns()
+        """The time from which this call takes part in the queues."""
+        self._first_loss_ns: int | None = None
 
-    def run(self, function: Callable[[Attempt], Steps[None]]) -> Steps[Attempt]:
-        """Run `function`, which stores its result or exception in the attempt, until an attempt is valid."""
+    def run(self, function: Callable[[Attempt], Steps[tuple[Any, BaseException | None]]]) -> Steps[Attempt]:
+        """Run `function`, which returns its result and its exception, until an attempt is valid."""
         queues, reserve_s = queues_of(self._executor), _RESERVE_SHARE * self._timeout_s
         runs, shortest_s = 0, self._timeout_s
+        prefetched: Prefetched | None = None
         try:
             while True:
                 runs, began_left_s = runs + 1, self._left_s()
-                attempt = Attempt(ReadSet(self._executor, self._request_timeout_s, self._new_waiter, self._revision))
-                self._revision = None
+                attempt = Attempt(ReadSet(self._executor, self._request_timeout_s, self._new_waiter, prefetched))
+                prefetched, self._checked_revision = None, None
                 try:
-                    yield from function(attempt)
+                    attempt.result, attempt.error = yield from function(attempt)
                 finally:
-                    attempt.is_over = True
+                    attempt.end()
                 pause_s = 0.0
-                if attempt.error is None and not queues.join(self._waiter, attempt.reads.changed_by(attempt.pending)):
+                takes_turns = attempt.error is None and self._executor.now_ns() >= self._join_ns
+                if takes_turns and not queues.join(self._waiter, attempt.reads.changed_by(attempt.pending)):
                     yield WaitStep(self._waiter.wait, max(self._left_s() - reserve_s, 0))
                 elif (yield from self._finish(attempt)):
                     return attempt
                 else:
                     yield from self._check_locks(attempt)
                     shortest_s = min(shortest_s, began_left_s - self._left_s())
-                    pause_s = self._backoff_s(runs, shortest_s) if self._revision is None else 0.0
+                    if self._checked_revision is None or len(self._outdated) > 1:
+                        pause_s = self._backoff_s(runs, shortest_s)
+                    self._limit_turn()
                 if self._left_s() - pause_s <= reserve_s:
-                    raise Conflict(
+                    raise Contended(
                         f"the transaction timed out after {self._timeout_s:g} s because of conflicts with other writes "
                         f"(attempts: {runs}); nothing was written. Avoid reading keys that change often, or increase "
                         "the timeout"
                     )
                 if pause_s:
                     yield SleepStep(pause_s)
+                if self._checked_revision is not None:
+                    prefetched = yield from attempt.reads.prefetch(self._outdated, self._checked_revision)
+                    self._outdated.append(attempt.reads)
         finally:
             queues.leave(self._waiter)
+
+    def _limit_turn(self) -> None:
+        """Leave the queues for a while if this call keeps losing although it is its turn. The first loss does not
+        count, because that attempt may have begun before the turn.
+        """
+        if (now_ns := self._executor.now_ns()) < self._join_ns:
+            return
+        if self._first_loss_ns is None:
+            self._first_loss_ns = now_ns
+        elif now_ns - self._first_loss_ns >= _TURN_S * NS_PER_S:
+            queues_of(self._executor).leave(self._waiter)
+            self._waiter, self._first_loss_ns = self._new_waiter(), None
+            self._join_ns = now_ns + _TURN_INTERVALS * (now_ns - self._join_ns)
 
     def _backoff_s(self, runs: int, attempt_s: float) -> float:
         """Return the pause after a conflict. It shrinks with each one, so the oldest call has the best chance.
@@ -180,12 +234,13 @@ class TransactCall:
 
     def _finish(self, attempt: Attempt) -> Steps[bool]:
         """Commit the attempt, or only check its reads if it has nothing to commit. Return False after a conflict."""
-        if attempt.error is None and (attempt.writes or attempt.position):
+        if attempt.error is None and (attempt.writes or attempt.advances):
             try:
                 return bool((yield from self._commit(attempt)))
             except (BadRequest, Forbidden, TooLarge) as error:
                 attempt.error = error  # Inconsistent reads may have led to the writes that were refused.
-        if attempt.reads.is_consistent and not attempt.locks:
+        if attempt.reads.is_consistent:
+            yield from self._check_locks(attempt)
             return True
         compare = attempt.comparisons()
         # A transaction needs an operation. This one needs no right that the comparison does not need.
@@ -197,17 +252,18 @@ class TransactCall:
                 return True
             raise error from attempt.error
         assert isinstance(reply.result, TxnReply)
-        self._revision = None if attempt.locks else reply.revision
+        self._checked_revision = reply.revision
         return reply.result.succeeded
 
     def _commit(self, attempt: Attempt) -> Steps[Outcome]:
         calls = ClientCalls(self._executor, BYTES, timeout_s=self._request_timeout_s())
-        if attempt.position is None:
+        if not attempt.advances:
             return calls.txn(attempt.comparisons(), attempt.writes, (), True)
-        consumer, through = attempt.position
-        if (name := (consumer, getattr(through, "number", through))) not in self._prepared:
-            self._prepared[name] = consumer._prepare_commit(through)
-        return consumer._send_commit(self._prepared[name], attempt.comparisons(), attempt.writes, calls)
+        first, last = attempt.advances[0], attempt.advances[-1]
+        if last not in self._prepared:
+            self._prepared[last] = last.consumer._prepare_commit(last.through)
+        commit = self._prepared[last]._replace(through=first.through)
+        return last.consumer._send_commit(commit, attempt.comparisons(), attempt.writes, calls)
 
     def _check_locks(self, attempt: Attempt) -> Steps[None]:
         for lock in attempt.locks:

@@ -112,6 +112,13 @@ class BlockingConnection:
         self.received_bytes += len(data)
         self.wire.feed(data)
 
+    def receive_arrived(self) -> None:
+        """Receive the data that has already arrived. Over TLS, `receive` gets only one record, often a single event."""
+        limit = self.received_bytes + RECEIVE_BYTES
+        with contextlib.suppress(Unknown):  # The next `receive` reports a lost connection.
+            while self.received_bytes < limit and self._is_readable():
+                self.receive(0)
+
     def _set_timeout(self, timeout_s: float) -> None:
         """Set the socket's timeout, and remember it so that calls with the same timeout can skip the system call."""
         self.sock.settimeout(max(timeout_s, _TIMEOUT_S_MIN))
@@ -265,6 +272,8 @@ class BlockingConnectionPool:
         try:
             while not (events := stream.wire.events()):
                 stream.receive(seconds_until(deadline_ns))
+                if self._trust is not None:
+                    stream.receive_arrived()
         except ReadTimeout:
             return ()
         except Unknown as error:
