@@ -12,7 +12,7 @@ import pytest
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client import JSON, TEXT, Key
-from vaultdb.errors import BadRequest
+from vaultdb.errors import BadRequest, Lost
 from vaultdb.testing import MemoryNode
 
 
@@ -147,9 +147,15 @@ def test_only_seek_allows_an_entry_again(client):
     assert client.get("position") == 126
 
 
-def test_a_retry_does_not_rewind_its_consumer(client, other):
+def test_a_retry_is_not_overtaken_and_does_not_rewind_its_consumer(client, other):
     def book(tx):
-        consumer.commit(through=2) if tx.get("fee") else other.put("fee", 1)
+        if tx.get("fee"):
+            with pytest.raises(Lost, match="another thread or task"):
+                consumer.commit(through=2)
+            consumer.commit(through=1)
+            consumer.commit(through=2)
+        else:
+            other.put("fee", 1)
         tx.advance(consumer, 1)
 
     client.txn(then=map(Key("t/").append, (1, 2)))

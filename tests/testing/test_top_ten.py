@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 
 import pytest
 
@@ -88,7 +89,7 @@ def test_another_change_comes_between_reading_and_writing(
     def read_slowly(tx: Transaction[str], key: str) -> str | None:
         found = read(tx, key)
         monkeypatch.undo()
-        top_ten.add(client, "r", "AAPL", 1, "trade 8811")
+        Context().run(top_ten.add, client, "r", "AAPL", 1, "trade 8811")  # as if from another thread
         return found
 
     monkeypatch.setattr(Transaction, "get", read_slowly)

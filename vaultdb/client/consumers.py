@@ -101,6 +101,8 @@ class BaseConsumer(Generic[V]):
         self._failing_ns = 0
         """The time spent on failed attempts to read since the last successful one."""
         self._committing = threading.Lock()
+        self._retrying: dict[object, int] = {}
+        """The position that each call of `transact` is still trying to commit. A later commit would skip its entry."""
         self._is_undecided = False
         """Whether a commit was interrupted or failed with an unknown outcome, after which reading raises Lost. While a
         commit is merely in progress, another thread or task may continue to read.
@@ -235,7 +237,7 @@ class BaseConsumer(Generic[V]):
         default = self.position if read is None else max(min(read, self.position), self._done)
         position = default if through is None else number_in(self.prefix, through)
         self._check_position(position)
-        if self._committing.locked():
+        if self._committing.locked() or any(self._done < other < position for other in self._retrying.copy().values()):
             self._attempted = max(self._attempted, position)
             raise self._concurrent_commit()
         if self._has_committed_batch and not self._has_warned_of_batch:

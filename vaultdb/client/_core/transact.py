@@ -164,7 +164,7 @@ class TransactCall:
         self._deadline_ns = self._executor.now_ns() + calls.timeout_s * NS_PER_S
         self._new_waiter = new_waiter
         self._waiter = new_waiter()
-        self._prepared: dict[object, Any] = {}
+        self._prepared: dict[Advance, Any] = {}
         """The commits of consumers. Attempts share them, so that a conflict is not reported as a failed commit."""
         self._checked_revision: int | None = None
         """The revision at which the reads of the latest attempt were checked, if it had nothing to commit."""
@@ -211,6 +211,8 @@ class TransactCall:
                     prefetched = yield from attempt.reads.prefetch(self._outdated, self._checked_revision)
                     self._outdated.append(attempt.reads)
         finally:
+            for consumer, _ in self._prepared:
+                consumer._retrying.pop(self, None)
             queues.leave(self._waiter)
 
     def _limit_turn(self) -> None:
@@ -261,8 +263,10 @@ class TransactCall:
             return calls.txn(attempt.comparisons(), attempt.writes, (), True)
         first, last = attempt.advances[0], attempt.advances[-1]
         if last not in self._prepared:
+            last.consumer._retrying.pop(self, None)
             self._prepared[last] = last.consumer._prepare_commit(last.through)
         commit = self._prepared[last]._replace(through=first.through)
+        last.consumer._retrying[self] = commit.position
         return last.consumer._send_commit(commit, attempt.comparisons(), attempt.writes, calls)
 
     def _check_locks(self, attempt: Attempt) -> Steps[None]:
