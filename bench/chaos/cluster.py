@@ -11,11 +11,13 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from bench.chaos.operator import ChaosOperator
+from bench.chaos.page_owners import page_faults
 from bench.harness.cluster import ROOT, TIMEOUT_MS
 from bench.harness.machines import MachineAddress, MachineCluster, missing_requirement
 from vaultdb.limits import MIB
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
+from vaultdb.storage.snapshots.inspection import open_read_only
 
 __all__ = ["MachineAddress", "OperatedCluster", "missing_requirement"]
 
@@ -127,6 +129,13 @@ class OperatedCluster(MachineCluster):
 
     def unexpected_failures(self) -> list[str]:
         return [*self.operator.failures, *self.bugs()]
+
+    def page_faults(self) -> list[str]:
+        """Stops one member, and returns a message for the pages in its database that are missing or have no owner."""
+        node = min(self.members)
+        self.stop_service(node)
+        with open_read_only(self.data_of(node) / "db") as engine:
+            return page_faults(engine)
 
     def _environment(self, node: int) -> dict[str, str]:
         """Returns the environment for the node's processes. If the cluster has a root token, it is included for the

@@ -186,6 +186,8 @@ def run(
             chaos_run.revision = state["revision"]
         chaos_run.records += _for_each_process(chaos_run, processes, lambda process: process.record(chaos_run.revision))
         chaos_run.problems += nemesis.unexpected_failures()
+        if chaos_run.queues:
+            chaos_run.problems += cluster.page_faults()
         chaos_run.local_reads = cluster.local_reads
         chaos_run.lease_holders = len(cluster.lease_holders) if cluster.is_new else None
     if is_control:

@@ -54,8 +54,11 @@ class RevisionAttributor:
         watch event nor an operation reveals them.
         """
         watched = self._watched.get(revision)
-        if watched and all(key.startswith(UNMODELLED_PREFIX) for key in watched):
-            return watched
+        if watched and any(key.startswith(UNMODELLED_PREFIX) for key in watched):
+            # Other keys can share the revision only if they expired at the same moment.
+            others = {key: value for key, value in watched.items() if not key.startswith(UNMODELLED_PREFIX)}
+            if (expired := self._expiry(revision, others) if others else {}) is not None:
+                return {**expired, **watched}
         latest = self._account.states.latest
         claims = [(op, *op.command.step(latest)) for op in self._claims.get(revision, ())]
         for writer, output, changes in claims:

@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 import sys
 
+import psutil
 import pytest
 
+from tests.api.node import LoopNode
+from tests.api.resp.node import connections_of
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.replies import REPLY_TOO_LARGE
+from vaultdb.api.resp.server import SCRIPTS_DELAY_S, RedisServer
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)
 
@@ -62,3 +67,19 @@ def test_a_reply_that_is_too_large_is_refused() -> None:
     script = b"redis.call('set', 'a', 1) local s, t = string.rep('x', 1e6), {} for i = 1, 40 do t[i] = s end return t"
     outcome = JobExecutor().execute(JOB._replace(requests=[[SCRIPT, script, b"0"]]))
     assert outcome == JobRefused(REPLY_TOO_LARGE)
+
+
+@pytest.mark.parametrize(("connections", "elapsed_s"), [(1, 0), (0, SCRIPTS_DELAY_S)])
+def test_the_process_starts_before_the_first_script(connections: int, elapsed_s: int) -> None:
+    def script_processes() -> set[psutil.Process]:
+        return {child for child in psutil.Process().children() if child not in before}
+
+    before, port = psutil.Process().children(), connections_of(LoopNode())
+    server = RedisServer(port, [], None)
+    server.sweep(0)
+    assert not script_processes()
+    port.accepted = connections
+    server.sweep(elapsed_s and monotonic_ns() + elapsed_s * NS_PER_S)
+    assert len(script_processes()) == 1
+    port.transactions.script_process.close()
+    assert not script_processes()
