@@ -99,6 +99,7 @@ RUNS: list[list[str]] = [
     ["append", "trades/", "buy", "--config", "{config}"],
     ["append", "trades/", "ff", "--hex", "--ttl", "3600", "--json", "--config", "{config}"],
     ["consumers", "trades/", "--config", "{config}"],
+    ["trim", "trades/", "--through", "1", "--force", "--json", "--config", "{config}"],
     ["du", "--json", "--config", "{config}"],
     ["du", "a/", "--limit", "1", "--stale", "--config", "{config}"],
     ["top", "-n", "1", "--config", "{config}"],

@@ -23,6 +23,8 @@ def parameters(called: Callable[..., Any]) -> list[str]:
         name = str(one).partition(":")[0].partition("=")[0].strip()  # keeps a leading * or **
         default = repr(one.default) if type(one.default) in _PLAIN else ""
         written.append(name if one.default is Parameter.empty else f"{name}={default}")
+    if count := sum(one.kind is Parameter.POSITIONAL_ONLY for one in _signature(called).parameters.values()):
+        written.insert(count, "/")
     return written
 
 
@@ -39,17 +41,19 @@ def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator
     A positional call, a keyword call, and a call with only the required arguments must all bind to the same parameters
     as before. The defaults must be unchanged.
     """
-    if isinstance(called, type) and called.__init__ is list.__init__ and was == parameters(list):
-        return  # The parameter is positional-only, which a recording does not show.
+    if isinstance(called, type) and called.__init__ is list.__init__ and [*was, "/"] == parameters(list):
+        return  # The parameter is positional-only, which early recordings do not show.
     signature = _signature(called)
+    unnamed = [_name(part) for part in was[: was.index("/")]] if "/" in was else []
+    was = [part for part in was if part != "/"]
     first_named = next((place for place, part in enumerate(was) if part.startswith("*")), len(was))
     by_place = [_name(part) for part in was[:first_named]]
     by_name = [_name(part) for part in was[first_named:] if not part.startswith("*")]
     needed = [part for part in was if not part.startswith("*") and "=" not in part]
     calls: tuple[tuple[list[str], dict[str, None]], ...] = (
         (by_place, dict.fromkeys(by_name)),
-        ([], dict.fromkeys([*by_place, *by_name])),
-        ([], dict.fromkeys(needed)),
+        (unnamed, dict.fromkeys([*by_place[len(unnamed) :], *by_name])),
+        (unnamed, dict.fromkeys(needed[len(unnamed) :])),
     )
     for places, names in calls:
         if (message := _refusal(signature, places, names)) is not None:

@@ -34,6 +34,10 @@ MODULES = (
     "vaultdb.client.http",
     "vaultdb.cli",
     "vaultdb.api.flask_app",
+    "vaultdb.api.http.access",
+    "vaultdb.api.model.levels",
+    "vaultdb.testing",
+    "vaultdb.testing.plugin",
     "examples.locks",
     "examples.market_data",
     "examples.order_book",
@@ -42,7 +46,13 @@ MODULES = (
     "examples.strategy_config",
     "examples.vault",
 )
-ONLY = {"vaultdb.cli": {"main"}, "vaultdb.api.flask_app": {"create_app"}}
+ONLY = {
+    "vaultdb.cli": {"main"},
+    "vaultdb.api.flask_app": {"create_app"},
+    "vaultdb.api.http.access": {"PUBLIC", "audited", "current_node", "requires"},
+    "vaultdb.api.model.levels": {"LINEARIZABLE"},
+    "vaultdb.testing.plugin": {"vault", "vault_cluster", "vault_node", "vault_real_node"},
+}
 """The only public names of modules that are otherwise internal."""
 THE_SAME = "vaultdb"
 """The module that re-exports the classes of vaultdb.client, which are recorded in full only there."""
@@ -69,21 +79,21 @@ def documents() -> Document:
 
 
 def _module(module: ModuleType, only: set[str] | None) -> Document:
-    """Describe the names in the module's `__all__`. If it has none, describe the public names that it defines."""
-    offered = getattr(module, "__all__", None)
+    """Describe the names in `only`, or else in the module's `__all__`, or else the public names that it defines."""
+    offered = only or getattr(module, "__all__", None)
     found: Document = {}
     for name in sorted(offered or vars(module)):
         value = getattr(module, name)
         if offered is None and getattr(value, "__module__", None) != module.__name__:
             continue
-        if offered is None and (name.startswith("_") or (only is not None and name not in only)):
+        if offered is None and name.startswith("_"):
             continue
         if inspect.isclass(value) and module.__name__ != THE_SAME:
             found[name] = class_document(value, name)
         elif inspect.isfunction(value):
             found[name] = parameters(value)
         elif offered is not None:
-            found[name] = {"names": [] if isinstance(value, str) else _public(dir(value))}
+            found[name] = {"names": [] if only or isinstance(value, str) else _public(dir(value))}
     return found
 
 
