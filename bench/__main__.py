@@ -110,6 +110,7 @@ GROUPS = {
             "scorecard.main", "runs the campaigns against the reliability targets", (*_FAULT_TOOLS, *_OTHER_STORES)
         ),
         "publish": Benchmark("publish", "measures the tables of a page in docs/measurements again"),
+        "arm": Benchmark("arm.main", "checks reads from shared memory on ARM, with a model and an emulator"),
         "checkers": Benchmark("checkers.main", "checks recorded histories for linearizability"),
     },
 }

@@ -7,7 +7,7 @@ COPY . /source
 RUN /source/packaging/build_deb.sh /package && dpkg-deb --extract /package/vaultdb_*.deb /image
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libstdc++6 python3 tzdata && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libatomic1 libstdc++6 python3 tzdata && rm -rf /var/lib/apt/lists/*
 RUN useradd --uid 10001 --home-dir /var/lib/vaultdb --shell /usr/sbin/nologin vaultdb
 RUN install -d -o vaultdb -g vaultdb /var/lib/vaultdb
 COPY --from=build /image/opt/vaultdb /opt/vaultdb

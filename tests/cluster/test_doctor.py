@@ -181,11 +181,12 @@ def test_an_inaccessible_data_directory_is_reported_as_a_check(
     assert {"configuration", "memory", "release"} < checks.keys()
 
 
-def test_arm_is_mentioned(run_doctor: Examine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arm_without_fences_is_mentioned(run_doctor: Examine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("vaultdb.wire.ordering.fence", None)
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     status, checks = run_doctor()
     assert (status, checks["processor"]["verdict"]) == (0, "warning")
-    assert checks["processor"]["text"].startswith("aarch64 is not x86-64, so local reads are disabled")
+    assert checks["processor"]["text"].startswith("aarch64 needs libatomic1")
 
 
 def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, run_doctor: Examine) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from functools import partial
 
@@ -15,7 +16,7 @@ from bench.perf.request_cost import RequestCostMeter
 from tests.patient import PatientCluster
 from tests.processes import wait_until
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.wire.applied_table import is_supported
+from vaultdb.wire.ordering import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -53,6 +54,14 @@ def test_the_api_reads_what_was_just_written_without_storage() -> None:
                 assert cluster.get(0, "key", "stale") == value
             finally:
                 storage.kill()
+
+
+def test_without_shared_memory_every_read_goes_to_storage() -> None:
+    with LocalCluster(1, settings={"api.shared_memory_reads": "false"}, is_secure=True) as cluster:
+        wait_until(partial(is_written, cluster, "value"), "a write succeeds")
+        assert {cluster.get(0, "key") for _ in range(20)} == {"value"}
+        assert cluster.full_status(0)["storage"]["cache"]["hits"] >= 40, "the key and the tokens"
+        assert re.search(rb"(?m)^vaultdb_local_reads_total\S* 0", cluster.request(0, "GET", "/metrics").body)
 
 
 def is_written(cluster: LocalCluster, value: str) -> bool:

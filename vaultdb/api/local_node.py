@@ -42,6 +42,7 @@ class LocalNode(Gateway):
         process_stats: Callable[[], Fields],
     ) -> None:
         """`process_stats` returns the `api` section of the status page."""
+        is_shared = config.config.api.shared_memory_reads
         super().__init__(
             loop,
             consensus,
@@ -50,8 +51,8 @@ class LocalNode(Gateway):
             instance_id=secrets.randbits(63),
             counters=counters,
             applied=AppliedTable.of(supervision.shared),
-            cache=CacheReader.of(supervision.cache_memory),
-            lease=SharedLease.of(supervision.lease_memory),
+            cache=CacheReader.of(supervision.cache_memory) if is_shared else None,
+            lease=SharedLease.of(supervision.lease_memory) if is_shared else None,
             commands_in_use=supervision.commands_in_use,
         )
         self.backups = BackupManager(self, config.checkpoints_dir, config.config.disk.reserve_bytes)

@@ -114,9 +114,8 @@ class ApiProcess:
         local = self._gateway = LocalNode(loop, consensus, storage, node, supervision, self._counters, self._stats)
         authenticator = None
         if node.config.security.tokens:
-            authenticator = Authenticator(
-                local, local.readiness, node.config.security, AppliedTable.of(supervision.shared)
-            )
+            applied = AppliedTable.of(supervision.shared) if settings.shared_memory_reads else None
+            authenticator = Authenticator(local, local.readiness, node.config.security, applied)
             self._counters.load.token_limits = authenticator.token_limits
         has_fast_path = not settings.extensions if settings.fast_path is None else settings.fast_path
         self._handler = (FastPathHandler if has_fast_path else HttpHandler)(local, app, self._counters, authenticator)

@@ -40,7 +40,7 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 from vaultdb.runtime.service import unit_of
 from vaultdb.supervisor import memory, open_files
 from vaultdb.supervisor.ownership import check_restored, check_space, lock_holder, nearest_existing
-from vaultdb.wire import applied_table
+from vaultdb.wire import ordering
 
 SYNCS = 9
 """The number of fdatasync calls that are timed to measure a disk's latency."""
@@ -242,9 +242,10 @@ def _memory(config: Config, nodes: int) -> DoctorCheck:
 
 
 def _processor() -> Iterator[DoctorCheck]:
-    if not applied_table.is_supported():
+    if not ordering.is_supported():
+        cause = "needs libatomic1 and a 64-bit Python" if platform.machine() == "aarch64" else "is not x86-64 or ARM64"
         effect = "so local reads are disabled; reads are correct, but slower"
-        yield DoctorCheck("processor", CheckLevel.WARNING, f"{platform.machine()} is not x86-64, {effect}")
+        yield DoctorCheck("processor", CheckLevel.WARNING, f"{platform.machine()} {cause}, {effect}")
 
 
 def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorCheck:

@@ -210,13 +210,17 @@ class ApiSettings:
     """Idle HTTP connections are closed after this time. Set it higher than your load balancer's idle timeout (often up
     to 350 s), or requests can be lost.
     """
-    allowed_hosts: tuple[Host, ...] = ()
-    """Further host names that browsers may use for the nodes and the monitor if the cluster has no tokens."""
     extensions: tuple[str, ...] = ()
     """Functions that extend the node's Flask application, such as `"package.module:init_app"`."""
     fast_path: bool | None = None
     """Whether ordinary reads and writes of keys bypass Flask and its hooks. By default, they do unless `extensions` is
     set.
+    """
+    allowed_hosts: tuple[Host, ...] = ()
+    """Further host names that browsers may use for the nodes and the monitor if the cluster has no tokens."""
+    shared_memory_reads: bool = True
+    """Whether the api process reads the cache, the lease and the state of the tokens from shared memory. If not, it
+    asks the other processes for every read, which costs about ten times the CPU time.
     """
     json_hash_bytes_max: Annotated[int, Field(ge=0, le=limits.VALUE_BYTES_MAX)] = limits.VALUE_BYTES_MAX
     """A Redis hash that grows beyond this size is stored as a collection instead of a JSON value."""

@@ -27,7 +27,7 @@ def examine(options: ClusterOptions, name: str | None, as_json: bool) -> None:
     The command checks the configuration and environment variables, whether the nodes are secured, and their keys and
     certificates. For the disk, it checks the free space, the sync latency, access to backup.target_dir, and whether the
     directory holds another node's data or an unfinished restore. For the machine, it checks the ports, the open file
-    limit, whether the caches fit in memory, and whether the processor is x86-64, which local reads require. It also
+    limit, whether the caches fit in memory, and whether local reads are available on this processor. It also
     compares the clock and release with those of the other nodes. The thresholds are the same as for `vaultdb health`.
     """
     checks = _checks(options, name)
