@@ -28,6 +28,7 @@ SOURCES = (
     "vaultdb/raft/state.py",
     "vaultdb/consensus/peers/format.py",
     "vaultdb/wire/history.py",
+    "vaultdb/storage/apply/entries.py",
     "vaultdb/kv/commands.py",  # checks types that mypyc would assume: it would add True as 1
 )
 """The modules that are not compiled."""

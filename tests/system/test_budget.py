@@ -20,7 +20,7 @@ from vaultdb.wire.ordering import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PUT_BYTECODES = [63_400, 69_700, 96_300]
+PUT_BYTECODES = [39_200, 42_600, 59_200]
 """What `python -m bench bytecodes` last counted. Its `--tree` option shows where a difference comes from."""
 
 

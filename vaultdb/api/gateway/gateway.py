@@ -1,7 +1,7 @@
 """The gateway passes requests from the front ends to the consensus and storage processes, and routes their replies
 back. Requests from one iteration of the event loop are batched.
 
-A write has three possible outcomes. It is done if its RESULTS arrived. It is rejected if consensus refused the batch,
+A write has three possible outcomes. It is done if its Results arrived. It is rejected if consensus refused the batch,
 or if it was never sent. It is unknown if it was sent and then timed out, or consensus died. An unknown write may still
 happen, and is never sent again.
 """
@@ -504,7 +504,7 @@ def _admin_timed_out(is_change: bool, sent: bool) -> ipc.Document:
 
 
 def _decode_rejection(code: str, message: str, retry_after_s: int | None) -> VaultError:
-    """Recreate the error that the consensus or storage process reported in a REJECTED message."""
+    """Recreate the error that the consensus or storage process reported in a Rejected message."""
     error = Unknown(message) if code == Unknown.code else REJECTIONS.get(code, Unavailable)(message)
     error.retry_after_s = retry_after_s
     return error
