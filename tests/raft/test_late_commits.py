@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.raft.cluster import Cluster, is_commit_notice
-from vaultdb.raft.messages import NO_ANSWER, HeartbeatResponse
+from vaultdb.raft.messages import NO_ANSWER, AppendResponse, HeartbeatResponse
 
 
 def led(**settings: Any) -> Cluster:
@@ -61,3 +61,13 @@ def test_an_answer_to_a_notice_confirms_no_read() -> None:
     assert cluster.members[0].reads == {}
     cluster.heartbeat(0)
     assert cluster.members[0].reads == {7: 1}
+
+
+def test_an_acknowledgement_after_the_commit_causes_no_ready() -> None:
+    cluster = led()
+    cluster.propose(0, b"x")
+    cluster.settle(only=lambda message: message.src != 2)
+    leader = cluster[0]
+    assert (leader.commit_index, leader.progress[2].match_index) == (2, 1)
+    leader.step(AppendResponse(2, 0, 1, True, 2, 0, 0))
+    assert (leader.progress[2].match_index, leader.has_ready()) == (2, False)

@@ -42,6 +42,8 @@ class Ticker:
         messages may be waiting in the sockets.
         """
         ticks = (now_ns - self._ticked_ns) // self._tick_ns
+        if not ticks:
+            return 0
         if ticks > self._ticks_max:
             self._ticked_ns = now_ns
             return self._ticks_max

@@ -174,7 +174,8 @@ class RaftLog:
             raise BrokenInvariant(
                 f"internal error: cannot commit entry {index}: the log ends at index {self.last_index}"
             )
-        self.commit_index = max(self.commit_index, index)
+        if index > self.commit_index:
+            self.commit_index = index
 
     def restore(self, snapshot: Snapshot) -> None:
         """Discard the whole log and restart it after `snapshot`, which must be above the commit index."""

@@ -247,7 +247,7 @@ class Protocol:
             self._heartbeat_waits = False
             if self.wants_lease:
                 self.rounds.keep_lease()
-            self.replication.is_leasing = self.rounds.wants_lease and self.config.lease_us > 0
+            self.replication.set_leasing(self.rounds.wants_lease and self.config.lease_us > 0)
             self.rounds.heartbeat_sent()
             lease_from_us = self.now_us if self.replication.is_leasing else 0
             self.outbox += self.replication.heartbeats(self.rounds.running_number, lease_from_us)

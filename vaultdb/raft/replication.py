@@ -69,7 +69,7 @@ class Replication:
         self.quorum_index = 0
         """The highest index of this term that a quorum holds durably. Holders of read leases may delay its commit."""
         self.snapshots_wanted: list[NodeId] = []
-        self._lease_heartbeat_ticks = config.lease_heartbeat_ticks
+        self._heartbeat_ticks = config.heartbeat_ticks
         self._commit_due = 0
         """The commit index that all peers must be sent without waiting for further entries."""
         self.has_work = True
@@ -142,9 +142,9 @@ class Replication:
         self._quiet_elapsed += ticks
         self._check_elapsed += ticks
 
-    @property
-    def _heartbeat_ticks(self) -> int:
-        return self._lease_heartbeat_ticks if self.is_leasing else self._config.heartbeat_ticks
+    def set_leasing(self, is_leasing: bool) -> None:
+        self.is_leasing = is_leasing
+        self._heartbeat_ticks = self._config.lease_heartbeat_ticks if is_leasing else self._config.heartbeat_ticks
 
     @property
     def is_heartbeat_due(self) -> bool:

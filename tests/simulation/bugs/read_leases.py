@@ -60,6 +60,7 @@ def a_lease_is_granted_without_a_quorum(patches: Patches) -> None:
     def grant_leases(self, replication):
         may_grant = self.transfer is None and not self.has_handed_over and not replication.is_unsettled
         self.outbox += replication.grants.grant(self.now_us, may_grant * read_leases.UNLIMITED, replication.progress)
+        replication.send_appends(self.outbox)
 
     patches.setattr(Protocol, "_grant_leases", grant_leases)
 

@@ -46,12 +46,9 @@ class ProposalGroup(NamedTuple):
 
     origins: set[NodeId]
     commands: int
-    is_urgent: bool
-    """Whether the proposals must be appended without waiting for more.
-
-    That is so if they total at least _ENOUGH_BYTES, or if they include an asynchronous (`queued`) write. Those have
-    their own time limit (queued_writes.py).
-    """
+    size_bytes: int
+    has_queued: bool
+    """Whether there is an asynchronous write. Those never wait here, but have their own timer (queued_writes.py)."""
 
 
 def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
@@ -62,7 +59,7 @@ def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
         commands += array_length(payload)
         size_bytes += len(payload)
         has_queued = has_queued or queued
-    return ProposalGroup(origins, commands, has_queued or size_bytes >= _ENOUGH_BYTES)
+    return ProposalGroup(origins, commands, size_bytes, has_queued)
 
 
 class GroupCommit:
@@ -93,13 +90,15 @@ class GroupCommit:
         origins = self._active_origins(group, commit_index)
         if origins >= self.expected or now_ns >= self._expected_until_ns:
             self.expected, self._expected_until_ns = origins, now_ns + 2 * wait_ns
-        if self.wakes_at_ns is None:
+        was_waiting, self.wakes_at_ns = self.wakes_at_ns is not None, None
+        if not 0 < len(group.origins) < self.expected or group.has_queued or group.size_bytes >= _ENOUGH_BYTES:
+            return False
+        if not was_waiting:
             self._waits_until_ns = now_ns + wait_ns
         until_ns = min(self._waits_until_ns, self._expected_until_ns)
-        may_wait = wait_ns >= _WAIT_NS_MIN and not group.is_urgent and now_ns < until_ns
-        waits = may_wait and 0 < len(group.origins) < self.expected
-        self.wakes_at_ns = until_ns if waits else None
-        return waits
+        if wait_ns >= _WAIT_NS_MIN and now_ns < until_ns:
+            self.wakes_at_ns = until_ns
+        return self.wakes_at_ns is not None
 
     def proposed(self, group: ProposalGroup, index: int) -> None:
         self._uncommitted.append((index, group))

@@ -295,13 +295,18 @@ class ProposalRouter:
         for origin in group.origins - {self._id}:
             self._raft.await_commit(origin)
         self._write_latencies.proposed(index, group.commands)
+        if group.has_queued:
+            self._queued.appended(index, self._acknowledge_queued(new), time.boot_ns)
+
+    def _acknowledge_queued(self, proposals: list[RoutedProposal]) -> int:
+        """Answer the asynchronous writes among `proposals`, and return the size of those that were accepted."""
         room_bytes, acknowledged_bytes = self._queue_room_bytes(), 0
-        for proposal in new:
+        for proposal in proposals:
             if proposal.queued:
                 has_room = acknowledged_bytes + len(proposal.payload) <= room_bytes
                 acknowledged_bytes += len(proposal.payload) if has_room else 0
                 self._acknowledge(proposal, accepted=has_room)
-        self._queued.appended(index, acknowledged_bytes, time.boot_ns)
+        return acknowledged_bytes
 
     def _queue_room_bytes(self) -> int:
         """Return the size of the writes that may still be acknowledged before their commit.

@@ -78,9 +78,6 @@ class WriteLatencies:
         }
 
     def _observe(self, waiting: deque[_ProposedEntry], index: int, times: Histogram) -> None:
-        if not waiting or waiting[0].index > index:
-            return
-        now_ns = self._clock()
         while waiting and waiting[0].index <= index:
             entry = waiting.popleft()
-            times.observe(now_ns - entry.at_ns, entry.writes)
+            times.observe(self._clock() - entry.at_ns, entry.writes)
