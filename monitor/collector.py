@@ -169,6 +169,8 @@ class Collector:
         """The value of the update counter `version` when the list of nodes last changed. A browser that was last
         updated before then needs a full report, because the chart data has one column per node.
         """
+        self.members_version = 0
+        """The value of `version` when a membership was last applied."""
         self.leader: LeaderInfo | None = None
         self.leaderless_since_ns: int | None = None
         self.tracker = FindingTracker()
@@ -180,6 +182,7 @@ class Collector:
         self._samples: deque[ChartSample] = deque(maxlen=max(2, limits.HISTORY_MS // self.poll_ms))
         self.last_leader: LeaderInfo | None = None
         self._pending_events: list[EventDetails] = []
+        self._cluster_id: str | None = None
         self._membership_position = (0, 0)
         """The (term, log index) of the newest membership that has been applied."""
         self._members: tuple[MemberInfo, ...] = ()
@@ -303,22 +306,24 @@ class Collector:
 
     def _update_membership(self) -> None:
         """Update the list of nodes from the membership that the leader reports. If no leader answers, use the newest
-        membership that any node reports. A membership that is older than the one already applied is ignored.
+        membership that any node reports. A membership that is older than the one already applied is ignored, unless
+        it comes from the leader of a recovered or restored cluster, whose terms start again.
         """
         reported = [
-            (status.leads, (status.term or 0, status.membership.index), status.membership)
+            (status.leads, (status.term or 0, status.membership.index), status.membership, status.cluster_id)
             for node in self.nodes
             if node.contact is Contact.UP and (status := node.status) is not None and status.membership is not None
         ]
         if not reported:
             return
-        _, position, membership = max(reported, key=lambda one: one[:2])
-        if position < self._membership_position:
+        leads, position, membership, cluster_id = max(reported, key=lambda one: one[:2])
+        is_successor = leads and self._cluster_id not in {one[3] for one in reported}
+        if position < self._membership_position and not is_successor:
             return
-        self._membership_position = position
+        self._membership_position, self._cluster_id = position, cluster_id
         if membership.members != self._members:
             is_first = not self._members
-            self._members = membership.members
+            self._members, self.members_version = membership.members, self.version
             self._apply_membership(membership.members, silently=is_first)
 
     def _apply_membership(self, members: Sequence[MemberInfo], *, silently: bool) -> None:

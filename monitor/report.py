@@ -103,6 +103,7 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
     ]
     up = [node.status for node in collector.nodes if node.contact is Contact.UP and node.status]
     counts = ((status.keys_exact, status.keys_estimate) for status in up if status.keys_estimate is not None)
+    voters = [node for node in collector.nodes if node.votes]
     keys_exact, keys = max(counts, default=(False, None))
     return {
         "name": collector.config.cluster.name,
@@ -114,7 +115,9 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
         "nodes_total": len(collector.nodes),
         "nodes_running": len(up) + sum(node.refuses for node in collector.nodes),
         "nodes_up": sum(node.is_up for node in collector.nodes),
-        "quorum": collector.cluster.quorum,
+        "voters_total": len(voters),
+        "voters_running": sum(node.contact is Contact.UP or node.refuses for node in voters),
+        "quorum": collector.cluster.quorum if collector.cluster.statuses else len(voters) // 2 + 1,
         "commit_index": max((status.commit_index for status in up if status.commit_index is not None), default=None),
         "revision": max((status.revision for status in up if status.revision is not None), default=None),
         "writes_per_s": total([node.writes_per_s for node in collector.nodes]),

@@ -26,7 +26,7 @@ from vaultdb.errors import AddressTaken, ExitCode
 from vaultdb.health.findings import Severity
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.status_client import StatusClient
-from vaultdb.net import hosts, tokens
+from vaultdb.net import hosts, known_members, tokens
 from vaultdb.net.certificates import certificates_of
 from vaultdb.net.tls import MONITOR, trust_of
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, ms_until, wall_ms
@@ -186,6 +186,8 @@ def _publish(components: _Components, *, sample: bool) -> None:
     while silences.pending_events:
         collector.add_event(silences.pending_events.pop(0))
     collector.finish_round(monotonic_ns(), now_ms, sample=sample)
+    if collector.members_version == collector.version:
+        known_members.save(collector.config, collector.config.history_path, [node.address for node in collector.nodes])
     log = logger("monitor")
     for finding in collector.tracker.started:
         level = {Severity.CRITICAL: log.error, Severity.WARNING: log.warning}.get(finding.severity, log.info)

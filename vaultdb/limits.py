@@ -34,6 +34,8 @@ TIMELINE_KEY = KEYS_END + b"timeline"
 """The internal key that holds the cluster's id and the name of its timeline, which is the branch of history under which
 its log is archived.
 """
+PARENT_TIMELINE_KEY = KEYS_END + b"parent-timeline"
+"""The internal key that holds the previous value of TIMELINE_KEY."""
 MESSAGE_PREFIX = b"\x00message\x00"
 """The prefix under which published messages are written. Only subscribers see these writes."""
 COLLECTION_MARKER = b'{"vaultdb_collection":"c7f3a91e5d20b846"'

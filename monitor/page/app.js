@@ -149,7 +149,13 @@ function showHeadline(cluster, sinceMs) {
   if (cluster.term !== null) parts.push(`term ${integer(cluster.term)}`);
   const { nodes_up: up, nodes_running: running, nodes_total: total } = cluster;
   const serving = cluster.condition === "unknown" ? "" : `, ${up} serving`; // without a valid token, the monitor cannot tell
-  parts.push(up === running ? `${up} of ${total} nodes up` : `${running} of ${total} nodes running${serving}`, `quorum ${cluster.quorum}`);
+  const { voters_running: voting, voters_total: voters } = cluster;
+  const learners = total - voters;
+  if (learners) parts.push(`${voting} of ${voters} ${voters === 1 ? "voter" : "voters"} running`);
+  else parts.push(up === running ? `${up} of ${total} nodes up` : `${running} of ${total} nodes running${serving}`);
+  parts.push(`quorum ${cluster.quorum}`);
+  if (learners) parts.push(`${running - voting} of ${learners} ${learners === 1 ? "learner" : "learners"} running`);
+  if (learners && up !== running && serving) parts.push(`${up} serving`);
   const lost = link.state === "lost";
   set(byId("headline"), { "data-condition": lost ? "unknown" : cluster.condition });
   message(byId("headline-text"), lost ? `Last known: ${cluster.headline}` : cluster.headline);

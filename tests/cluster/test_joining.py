@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import json
 import shutil
 import signal
@@ -19,6 +20,7 @@ from tests.cluster.fake_cluster import FakeApi, FakeMembers, row
 from tests.ipv6 import needs_ipv6
 from tests.processes import wait_until
 from vaultdb import config as configuration
+from vaultdb.cli.admin_client import drop_spent_token
 from vaultdb.cluster import discovery, joining
 from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import (
@@ -26,11 +28,14 @@ from vaultdb.errors import (
     ChangeRefused,
     ConfigInvalid,
     ExitCode,
+    Unauthorized,
     Unavailable,
     Unknown,
     VaultError,
     WrongIdentity,
 )
+from vaultdb.maintenance.archive.source import ClusterSource
+from vaultdb.net import tokens
 
 
 @pytest.fixture
@@ -299,3 +304,47 @@ def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: obj
     finally:
         api.close()
     assert not launched.live_processes()
+
+
+def test_a_wiped_node_starts_as_its_old_self_only_if_it_will_rebuild(config: Config, cluster: FakeMembers) -> None:
+    first = joining.join(config, "extra", wanted_ports(), cluster)
+    shutil.rmtree(first.data_dir)
+    healing = replace(config, cluster=replace(config.cluster, auto_rebuild=True))
+    cluster.rows[-1]["incarnation"] = "0abc"
+    with pytest.raises(ChangeRefused, match="remove it first"):
+        joining.join(healing, "extra", {}, cluster)
+    cluster.rows[-1]["connected"] = False
+    with pytest.raises(ChangeRefused, match="vaultdb rebuild extra"):
+        joining.join(config, "extra", {}, cluster)
+    seed = FakeMembers()
+    seed.failure = Unavailable("gone")
+    assert joining.join(healing, "extra", {}, seed, fallback=cluster).me == first.me
+    seed.failure = Unavailable("gone")
+    with pytest.raises(Unavailable, match="gone"):
+        joining.join(healing, "new", wanted_ports(), seed, fallback=cluster)
+    assert len(cluster.admin_requests) == 1
+
+
+@pytest.mark.parametrize(("failure", "used"), [(None, "join"), (Unavailable(""), "join"), (Unauthorized(""), "host")])
+def test_the_hosts_token_replaces_a_spent_join_token(config, cluster, tmp_path, monkeypatch, failure, used):
+    with tokens.new_file(tmp_path / "token") as file:
+        file.write("host")
+    config = replace(config, security=replace(config.security, token_file=str(tmp_path / "token")))
+    monkeypatch.setenv(tokens.VARIABLE, "join")
+    cluster.failure = failure
+    with contextlib.closing(FakeApi(cluster)) as api:
+        drop_spent_token(config, [("127.0.0.1", api.port)])
+    assert tokens.find(config.security.token_file) == used
+
+
+def test_the_archiver_and_the_monitor_remember_members_that_are_not_configured(config: Config) -> None:
+    cluster = FakeMembers()
+    with contextlib.closing(FakeApi(cluster)) as api:
+        extra = NodeAddress(5, "extra", "127.0.0.1", api.port, 1, 2)
+        cluster.rows = [as_row(extra)]
+        ClusterSource(replace(config, nodes=(extra,))).refresh_members()
+        assert ClusterSource(config).refresh_members() == ["extra"]
+        assert discovery.with_remembered(config).nodes == (*config.nodes, extra)
+        cluster.rows = [as_row(replace(extra, name="stranger"))]
+        with pytest.raises(Unavailable):
+            ClusterSource(config).refresh_members()

@@ -7,9 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rich.text import Text
 
 from tests.health.builders import answer
-from vaultdb.cluster import defaults, view
+from tests.monitor.fakes import member, with_members
+from vaultdb.cluster import defaults, tables, view
 from vaultdb.errors import ExitCode
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.supervisor import status
@@ -39,3 +41,15 @@ def test_an_old_failure_counts_only_for_a_node_that_is_down(
 
     monkeypatch.setattr(view, "fetch", fetch)
     assert view.probe_node(node).observation.has_lost_data == (state == "down")
+
+
+def test_the_table_tells_learners_from_voters_and_a_refusal_from_an_outage(directory: Path) -> None:
+    config = defaults.load(data_dir=str(directory / "data"))
+    members = member(0), member(1, role="learner"), member(2, role="learner"), member(3), member(4)
+    nodes = [view.ProbedNode(config.node(i), with_members(answer(i), *members), None) for i in range(2)]
+    nodes += [
+        view.ProbedNode(config.node(i), None, None, error=NoAnswer("", status=code))
+        for i, code in ((2, 0), (3, 401), (4, 503))
+    ]
+    roles = [Text.from_markup(cell).plain for cell in tables.nodes(view.ClusterView(nodes)).columns[2].cells]
+    assert roles == ["leader", "learner", "learner, down", "token refused", "no report"]

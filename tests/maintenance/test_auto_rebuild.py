@@ -46,10 +46,14 @@ def assert_refused(config: Config, cluster: Members, why: str) -> None:
     assert config.node(2).log_dir.exists()
 
 
-def test_all_other_nodes_must_be_healthy(config: Config, cluster: Members) -> None:
+def test_all_other_voters_must_be_healthy(config: Config, cluster: Members) -> None:
     """Planted bug: a quorum of the other nodes is considered enough, as it is for the `rebuild` command."""
-    cluster.rows.append(dict(cluster.rows[1]) | {"id": 3, "name": "node3", "role": "learner", "caught_up": False})
+    cluster.rows.append(dict(cluster.rows[1]) | {"id": 3, "name": "node3", "host": "127.0.0.3", "caught_up": False})
+    cluster.rows.append(dict(cluster.rows[1]) | {"id": 4, "name": "node4", "host": "127.0.0.4"})
     assert_refused(config, cluster, "node3 must be up and caught up first")
+    cluster.rows[3] |= {"role": "learner", "connected": False}
+    replace(config, cluster)
+    assert cluster.admin_requests
 
 
 def test_auto_rebuild_runs_at_most_once_a_day(config: Config, cluster: Members) -> None:

@@ -483,6 +483,25 @@ def test_a_reverted_membership_change_is_reverted_in_the_monitor(script: Scripte
     assert len(script.names()) == 5
 
 
+def test_learners_are_not_counted_as_voters(script: ScriptedCluster) -> None:
+    script.report_membership(*FIVE[:3], member(3, role="learner"), member(4, role="learner"), index=9)
+    script.poll()
+    for gone, running in (((0, 1), 1), ((2, 3, 4), 0)):
+        script.answers |= dict.fromkeys(gone, "refused")
+        script.poll()
+        assert [script.summary()[name] for name in ("voters_running", "voters_total", "quorum")] == [running, 3, 2]
+
+
+def test_the_monitor_follows_a_recovered_cluster(script: ScriptedCluster) -> None:
+    script.report_membership(*FIVE, index=9)
+    script.poll()
+    recovered = with_members(status(4, leader_id=4, term=2), member(4), index=20)
+    recovered["consensus"]["membership"]["cluster_id"] = "new"
+    script.answers = dict.fromkeys(range(4), "refused") | {4: recovered}
+    script.poll()
+    assert script.names() == ["node4"]
+
+
 def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
     """A node that joined later is recognized as the leader."""
     script.report_membership(*FIVE, member(5), index=9)

@@ -181,7 +181,7 @@ def test_page_follows_the_members(cluster: FakeCluster, free_port: int, watched_
             page.wait_for_function(
                 """() => document.querySelector('[data-node="node5"] .badge')?.innerText === "learner" """,
             )
-            watched_page.wait_for_text("#headline-detail", "6 of 6 nodes up · quorum 3")
+            watched_page.wait_for_text("#headline-detail", "5 of 5 voters running · quorum 3 · 1 of 1 learner running")
             for node in (*cluster.nodes, joined):
                 node.status = with_members(node.status, *members[:1], *members[2:], index=12)
             watched_page.wait_for_text("#headline-detail", "4 of 4 nodes up")

@@ -300,14 +300,15 @@ def test_three_secure_hosts_set_up_as_documented(package: Path, tmp_path: Path) 
         assert '{"revision": ' in output, "the write with the new token"
         for node, machine in enumerate(hosts[:3]):
             own = {f"node{node}.{kind}" for kind in ("crt", "key", "peer-key")}
-            assert set(os.listdir(machine.path("/etc/vaultdb/keys"))) == {"ca.crt", "peers", *own}
+            assert set(os.listdir(machine.path("/etc/vaultdb/keys"))) == {"ca.crt", "peers", "token", *own}
 
         run("scp dist/vaultdb_*.deb root@10.0.0.4:/tmp; ssh root@10.0.0.4 'apt install -y /tmp/vaultdb_*.deb'")
         pages = ("docs/operating/monitor.md", "docs/operating/security.md")
         assert "100.50" in "".join(run(block.text) for page in pages for block in blocks(page))
         wait_until(lambda: "node3" in run("vaultdb members --config production.toml"), "node3 has joined")
         run("vaultdb status --wait 120 --config production.toml; vaultdb promote node3 --config production.toml")
-        hosts[0].run("vaultdb", "status", "--wait", "120", "--config", CONFIGURATION)  # with the monitor's token
+        for machine in hosts:
+            assert "10.0.0.4:11000" in machine.run("vaultdb", "status", "--wait", "120", "--config", CONFIGURATION)
         curl = ("curl", "--fail", "--cacert", "/etc/vaultdb/keys/ca.crt", "-b", "cookies", "-c", "cookies")
         api = "https://localhost:11100/api"
         login = json.dumps({"token": (checkout / "scraper.token").read_text().strip()})

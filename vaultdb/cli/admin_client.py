@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.config import Config
+from vaultdb.errors import Unauthorized, VaultError
 from vaultdb.net import tokens
 from vaultdb.net.tls import trust_of
 
@@ -23,6 +26,22 @@ def admin_of(configuration: Config, addresses: list[tuple[str, int]] | None = No
         trust=trust_of(configuration.security),
         token=tokens.find(configuration.security.token_file),
     )
+
+
+def drop_spent_token(configuration: Config, addresses: list[tuple[str, int]]) -> None:
+    """Make this process use the host's token if the one in its environment is refused, or its file was deleted.
+
+    The environment of a node that has joined usually names the join token, which works only once.
+    """
+    named, host_file = os.environ.get(tokens.FILE_VARIABLE), configuration.security.token_file
+    if not (named or os.environ.get(tokens.VARIABLE)) or not os.access(host_file, os.R_OK):
+        return
+    try:
+        admin_of(configuration, addresses).members(stale=True)
+    except VaultError as error:
+        if isinstance(error, Unauthorized) or (named and not os.path.exists(named)):
+            os.environ.pop(tokens.VARIABLE, None)
+            os.environ.pop(tokens.FILE_VARIABLE, None)
 
 
 def http_addresses(configuration: Config) -> list[tuple[str, int]]:

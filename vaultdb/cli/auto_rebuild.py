@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from vaultdb.cli.admin_client import admin_of
+from vaultdb.cli.admin_client import admin_of, drop_spent_token, http_addresses
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import discovery
 from vaultdb.config import NodeConfig
@@ -22,6 +22,7 @@ def _entry_point(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None
         supervision.heartbeat()
         log = logs.logger("rebuild")
         try:
+            drop_spent_token(node.config, http_addresses(node.config))
             found, addresses = discovery.endpoints(node.config)
             admin = admin_of(found, addresses)
         except VaultError as error:

@@ -2,8 +2,10 @@
 
 The search starts with the configured nodes and with joined nodes that have their data on this machine
 (`identity.json`). If none of these reports the membership, it tries the members that an earlier command of this user
-found. Those are cached in `$XDG_CACHE_HOME/vaultdb` (`~/.cache/vaultdb`) whenever they differ from the configuration. A
-cached node's answer only counts while it still has the same cluster id.
+found. Those are cached in `$XDG_CACHE_HOME/vaultdb` (`~/.cache/vaultdb`) whenever they differ from the configuration.
+It also tries those that the archiver and the monitor know. The answer of such a node on a loopback address only counts
+while it has the cached cluster id, because local clusters share their names and ports. Elsewhere, a new id means that
+the cluster was recovered.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ConfigInvalid, IoFailed, WrongIdentity
 from vaultdb.health.no_answer import NoAnswer
-from vaultdb.net import hosts
+from vaultdb.net import hosts, known_members
 from vaultdb.supervisor import status
 
 _SOURCE = "the members of the cluster"
@@ -63,6 +65,18 @@ def with_joined(config: Config) -> Config:
         if identity.listen is not None:
             config = replace(config, listen={**config.listen, identity.me.name: identity.listen})
     return with_nodes(config, joined)
+
+
+def with_remembered(config: Config) -> Config:
+    """Return `config` with the members added that the archiver and the monitor know, unless they conflict with it."""
+    for member in _remembered(config):
+        if all(_unique_values(member).isdisjoint(_unique_values(node)) for node in config.nodes):
+            config = with_nodes(config, [member])
+    return config
+
+
+def _remembered(config: Config) -> list[NodeAddress]:
+    return [*known_members.load(config, config.history_path), *known_members.load(config, config.scratch_path)]
 
 
 def with_nodes(config: Config, nodes: Iterable[NodeAddress]) -> Config:
@@ -134,9 +148,10 @@ def discover(config: Config) -> ClusterView:
     observed = probe_all(config.nodes)
     membership = _newest_membership(observed)
     cached = _read_cache(config)
-    if membership is None and cached is not None:
-        others = probe_all(address for address in cached.members if address not in config.nodes)
-        observed += [one for one in others if one.cluster_id == cached.cluster_id]
+    if membership is None:
+        cluster_id, earlier = cached or ("", ())
+        others = probe_all(one for one in dict.fromkeys((*earlier, *_remembered(config))) if one not in config.nodes)
+        observed += [one for one in others if one.cluster_id == cluster_id or (one.answer and one.observation.host)]
         membership = _newest_membership(observed)
     if membership is None:
         return ClusterView(observed[: len(config.nodes)])

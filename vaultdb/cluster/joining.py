@@ -3,11 +3,13 @@ directory.
 
 `identity.json` is written once the cluster has assigned an id. A node that has this file starts from it and does not
 add itself again. If a join is interrupted between the two steps, the next attempt finds a member with the same name and
-address that has never connected, and adopts it.
+address that has never connected, and adopts it. With `cluster.auto_rebuild`, a node whose disk was wiped adopts its
+old membership too. The other nodes then ignore it until it has rebuilt itself.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from collections.abc import Mapping
@@ -101,12 +103,18 @@ class JoinedIdentity:
 
 
 def join(
-    config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget, listen: str | None = None
+    config: Config,
+    name: str,
+    wanted: Mapping[str, Any],
+    cluster: JoinTarget,
+    listen: str | None = None,
+    fallback: JoinTarget | None = None,
 ) -> NodeConfig:
     """Join the cluster as `name`, unless that was done before, and return the node's configuration.
 
     `wanted` has those of ADDRESS_FIELDS that the operator chose. `listen` is the address to listen on; it defaults to
-    the one used last time, and then to the configuration.
+    the one used last time, and then to the configuration. `fallback` is asked if `cluster` does not answer, but only
+    to find a member that exists already.
 
     Raises ConfigInvalid or WrongIdentity if the arguments contradict the configuration or the data directory,
     AddressTaken or AlreadyOwned if the node could not run here, and any error with which the cluster refuses the
@@ -120,7 +128,7 @@ def join(
         config = with_listen(config, name, listen)
         listen = config.listen[name]
     if identity is None:
-        identity = _join_first_time(config, name, wanted, cluster)
+        identity = _join_first_time(config, name, wanted, cluster, _members(name, cluster, fallback))
     else:
         identity = _rejoin(config, identity, wanted, cluster, path)
     joined = configuration.with_nodes(config, identity.members, _SOURCE)
@@ -138,23 +146,36 @@ def _canonical_host(host: Any, like: NodeAddress, source: str) -> str:
     return configuration.node_address({**asdict(like), "host": host}, source).host
 
 
-def _join_first_time(config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget) -> JoinedIdentity:
-    document = _require_cluster_id(cluster.members())
+def _members(name: str, cluster: JoinTarget, fallback: JoinTarget | None) -> Document:
+    try:
+        return _require_cluster_id(cluster.members())
+    except Unavailable:
+        with contextlib.suppress(VaultError):
+            if fallback is not None and _row_of(document := fallback.members(), name):
+                return document
+        raise
+
+
+def _join_first_time(
+    config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget, document: Document
+) -> JoinedIdentity:
     row = _row_of(document, name)
     listed = next((address for address in config.nodes if address.name == name), None)
     me = _choose_address(
         config, name, wanted, document, _address_fields(row) if row else asdict(listed) if listed else None
     )
-    if row is not None and (row["incarnation"] or asdict(me) != _address_fields(row)):
-        where = hosts.with_port(row["host"], row["http_port"])
-        raise ChangeRefused(
-            f"{name} is already a member (id {row['id']}, {where}); remove it first, or use another --name"
-        )
+    if row is not None:
+        _check_may_adopt(config, me, row)
     change: Document = {"change": "add", **asdict(me)}
     if config.security.peers_file:
         from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
 
-        change["public_key"] = credentials.prepare_joining_node(config, name, document["members"])
+        try:
+            change["public_key"] = credentials.prepare_joining_node(config, name, document["members"])
+        except ConfigInvalid:
+            # A wiped node still has the keys that it ran with, and its service may not be allowed to update them.
+            if row is None or not row["incarnation"]:
+                raise
     _check_can_run(config, me, document)
     if row is None:
         if listed is None:
@@ -162,6 +183,18 @@ def _join_first_time(config: Config, name: str, wanted: Mapping[str, Any], clust
         document, row = _add_member(cluster, name, change)
     me = replace(me, id=row["id"])
     return JoinedIdentity(config.cluster.name, document["cluster_id"], me, (*_other_members(document, name), me))
+
+
+def _check_may_adopt(config: Config, me: NodeAddress, row: Document) -> None:
+    """Raise ChangeRefused unless the node `me`, which has no data, may run as the existing member `row`."""
+    if asdict(me) != _address_fields(row) or (row["incarnation"] and row["connected"]):
+        advice = "remove it first, or use another --name"
+    elif row["incarnation"] and not config.cluster.auto_rebuild:
+        advice = f"if its data is lost, run `vaultdb rebuild {me.name}`. Otherwise, use another --name"
+    else:
+        return
+    where = hosts.with_port(row["host"], row["http_port"])
+    raise ChangeRefused(f"{me.name} is already a member (id {row['id']}, {where}); {advice}")
 
 
 def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Document, Document]:

@@ -41,11 +41,15 @@ def nodes(view: ClusterView) -> Table:
     table.add_column("role", no_wrap=not is_short)
     for heading in ("term", "commit", "applied"):
         table.add_column(heading, justify="right", no_wrap=True)
+    learners = view.learners
     for node in view.nodes:
         answer = node.answer or {}
         numbers = [_cell(answer.get(name)) for name in ("term", "commit_index", "applied_index")]
         style = _ROLE_STYLES.get(node.role if node.not_ready_reason is None else "", "yellow")
-        table.add_row(node.node.name, Text(node.node.http_url), f"[{style}]{node.activity}[/]", *numbers)
+        activity = node.activity
+        if kind := learners.get(node.node.id):
+            activity = activity.replace("follower", kind) if "follower" in activity else f"{kind}, {activity}"
+        table.add_row(node.node.name, Text(node.node.http_url), f"[{style}]{activity}[/]", *numbers)
     return table
 
 

@@ -92,6 +92,10 @@ class ProbedNode:
         """The node's Raft role or, if it did not answer, a state such as "down"."""
         if self.answer is not None:
             return str(self.answer.get("role") or "no role")
+        if self.observation.rejects_token:
+            return "token refused"
+        if self.observation.refuses_status or self.observation.certificate_error:
+            return "no report"
         if self.supervisor is not None:
             return "stopping" if self.supervisor.get("state") == "stopping" else "no answer"
         return "failed" if self.failure else "down"
@@ -188,6 +192,13 @@ class ClusterView:
         return list(membership.get("members") or [])
 
     @property
+    def learners(self) -> dict[int, str]:
+        """Maps the id of each member without a vote to "learner" or "spare". This does not need a leader."""
+        reported = [probed.membership for probed in self.nodes if probed.membership]
+        rows = self.members or max(reported, key=lambda one: one.get("index") or 0, default={}).get("members", ())
+        return {row["id"]: member_role(row) for row in rows if row.get("role") == "learner"}
+
+    @property
     def lacks_quorum(self) -> bool:
         """Whether fewer than a quorum of the voters are connected to each other, according to the nodes that answered.
 
@@ -213,6 +224,11 @@ class ClusterView:
             probed for probed in self.nodes if probed.node.id not in missing and (not ids or probed.node.id in ids)
         ]
         return self.leader_answer is not None and all(probed.serves for probed in expected)
+
+
+def member_role(row: dict[str, Any]) -> str:
+    """Return the role of a member in /cluster/members, with "spare" for a learner that is one."""
+    return "spare" if row.get("spare") else str(row["role"])
 
 
 def probe_cluster(config: Config, timeout_s: float = HTTP_TIMEOUT_S) -> ClusterView:

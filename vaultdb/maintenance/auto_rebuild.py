@@ -70,13 +70,15 @@ def _as_not_rebuilt() -> Iterator[None]:
 
 
 def _check_others(document: Document, row: Document) -> None:
-    """Raise Unavailable unless all members except the node to rebuild are connected and caught up, and no membership
+    """Raise Unavailable unless all voters except the node to rebuild are connected and caught up, and no membership
     change is in progress. `document` is the member list, and `row` is the node's entry in it.
     """
     unhealthy = [
         str(member["name"] or member["id"])
         for member in document["members"]
-        if member["id"] != row["id"] and not (member["connected"] and member["caught_up"])
+        if member["id"] != row["id"]
+        and member["role"] != "learner"
+        and not (member["connected"] and member["caught_up"])
     ]
     if unhealthy:
         raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first; the rebuild will then start")

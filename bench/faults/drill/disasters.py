@@ -208,7 +208,9 @@ class Drill:
             self._was_token_refused = True
             expect(not self._site.admin.tokens()["tokens"], "tokens were kept without --keep-tokens")
             self._site.recreate_tokens(node, output)
-        self._site.timeline = self._site.start_archiver(node)
+        parent, self._site.timeline = self._site.timeline, self._site.start_archiver(node)
+        listed = self._site.cli(node, "archive", "list").partition(f"Timeline {self._site.timeline}")[2]
+        expect(f"parent {parent}" in listed, f"the new timeline's parent is not {parent}: {listed}")
 
 
 def _number(pattern: str, output: str) -> int:

@@ -9,6 +9,7 @@ import base64
 import hashlib
 import json
 import os
+import sys
 import threading
 from collections.abc import Iterator
 from email.message import Message
@@ -49,6 +50,9 @@ class Handler(BaseHTTPRequestHandler):
             self.send_header("ETag", '"1"')
             self.end_headers()
             self.wfile.write(body)
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
 
     def do_PUT(self) -> None:
         self.do_GET()
@@ -103,6 +107,28 @@ def test_a_connection_error_names_the_server_and_the_cause(bucket: Bucket) -> No
     bucket.server_close()
     with pytest.raises(Unavailable, match=rf"to http://127.0.0.1:{bucket.server_port} failed: Connection refused$"):
         open_store("s3://bucket", 0).folders("a")
+
+
+def test_a_conflict_with_an_unfinished_upload_is_retried_and_reported_as_such(bucket: Bucket) -> None:
+    conflict = [(409, b"<Error><Code>ConditionalRequestConflict</Code></Error>"), (404, b"")]
+    bucket.replies = [*conflict, *conflict, (200, b"")]
+    assert open_store("s3://bucket").create("a", b"1")
+    bucket.replies = conflict
+    with pytest.raises(Unavailable, match="409 Conflict: ConditionalRequestConflict"):
+        open_store("s3://bucket", 0).create("a", b"1")
+
+
+def test_the_advice_names_the_missing_package_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    with pytest.raises(ConfigInvalid, match="-m pip install obstore`"):
+        open_store("s3://bucket")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="NOT TESTED: it needs root")
+def test_what_root_archives_belongs_to_the_owner_of_the_archive(tmp_path: Path) -> None:
+    os.chown(tmp_path, 4711, 4711)
+    open_store(str(tmp_path)).create("a/b/c", b"1")
+    assert {path.stat().st_uid for path in tmp_path.rglob("*")} == {4711}
 
 
 def test_an_upload_has_a_checksum(bucket: Bucket) -> None:

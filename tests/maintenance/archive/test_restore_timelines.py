@@ -12,6 +12,7 @@ import pytest
 from tests.maintenance.archive.test_restore_archive import value_at
 from tests.maintenance.archives import START_MS, ArchivedCluster
 from tests.maintenance.test_backup import command, config  # noqa: F401
+from vaultdb import limits
 from vaultdb.errors import BadRequest, NotFound, Unavailable
 from vaultdb.kv import commands
 from vaultdb.maintenance import stopped_node
@@ -135,3 +136,31 @@ def test_a_fast_clock_on_a_follower_does_not_extend_the_archive(archive: Path, f
     assert value_at(archive, Until(time_ms=last.time_ms)) == 3
     with pytest.raises(NotFound, match="does not cover that time"):
         value_at(archive, Until(time_ms=last.time_ms + 60_000))
+
+
+@pytest.mark.parametrize(("start_s", "revision"), [(10, REVISIONS_BUMP), (-100, REVISIONS_BUMP), (10, 0)])
+def test_a_survivor_is_compared_with_the_timelines_of_other_clusters(archive, first, start_s, revision):
+    for _ in range(3):
+        first.write(commands.put([(b"k", b"4")]))
+    assert lineage.compare_survivor(str(archive), "first", 100) is None
+    other = add_cluster(archive, start_s, revision)
+    assert f"--timeline {other.timeline.name}" in lineage.compare_survivor(str(archive), "first", 100)
+
+
+def test_a_survivor_gets_no_warning_only_if_the_archive_covers_its_cluster(archive: Path) -> None:
+    add_cluster(archive, 10, REVISIONS_BUMP)
+    assert lineage.compare_survivor(str(archive), "10", 100) is None
+    assert "2 later log entries" in lineage.compare_survivor(str(archive), "10", 5)
+    assert "only other timelines" in lineage.compare_survivor(str(archive), "unknown", 100)
+    assert "missing or empty" in lineage.compare_survivor(str(archive / "unmounted"), "10", 100)
+
+
+def test_the_list_shows_the_cluster_and_the_parent_of_each_timeline(archive, first, config):  # noqa: F811
+    with ArchivedCluster.writing(archive, START_MS + 10_000, cluster_id="second") as second:
+        names = {limits.TIMELINE_KEY: second.timeline.name, limits.PARENT_TIMELINE_KEY: first.timeline.name}
+        puts = [(commands.PUT, key, f"id {name}".encode()) for key, name in names.items()]
+        second.write(commands.unchecked_txn([], puts, []))
+        second.base()
+    output = command(config, "archive", "list", str(archive)).output
+    assert "cluster local (id first), no recorded parent" in output
+    assert f"cluster local (id second), parent {first.timeline.name}" in output

@@ -36,11 +36,14 @@ async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> admin_replies.Arc
     owner = wanted.owner.encode()
     if (holder := await _take_or_renew(node, owner)) == owner:
         cluster_id = await _cluster_id(node)
-        timeline = _timeline_in((await node.probe(limits.TIMELINE_KEY)).result().value, cluster_id)
+        stored = (await node.probe(limits.TIMELINE_KEY)).result().value
+        timeline = _timeline_in(stored, cluster_id)
         if timeline not in (None, wanted.abandon):
             return {"owner": wanted.owner, "timeline": timeline}
-        begin: Op = (commands.PUT, limits.TIMELINE_KEY, f"{cluster_id} {wanted.timeline}".encode())
-        if (result := await _if_true(node, _is_held_by(owner), begin)).succeeded:
+        begin: list[Op] = [(commands.PUT, limits.TIMELINE_KEY, f"{cluster_id} {wanted.timeline}".encode())]
+        if stored:
+            begin.append((commands.PUT, limits.PARENT_TIMELINE_KEY, stored))
+        if (result := await _if_true(node, _is_held_by(owner), *begin)).succeeded:
             return {"owner": wanted.owner, "timeline": wanted.timeline}
         holder = _holder_in(result)
     return {"owner": None if holder is None else holder.decode(), "timeline": None}

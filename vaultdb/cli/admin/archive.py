@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 from typing import Any
@@ -12,7 +13,7 @@ from vaultdb.cli.console import DefaultCommandGroup
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import ARCHIVE
 from vaultdb.cluster import foreground
-from vaultdb.errors import ConfigInvalid, NotFound
+from vaultdb.errors import ConfigInvalid, CorruptData, NotFound, WrongRelease
 from vaultdb.maintenance import progress
 from vaultdb.maintenance.archive import archiver, deletion, reader, replay, tail
 from vaultdb.maintenance.archive.format import Position
@@ -61,7 +62,7 @@ def run_archiver(options: ClusterOptions, node: str | None, stopped: bool) -> No
 def list_archive(options: ClusterOptions, location: str | None, as_json: bool) -> None:
     """Show which times and revisions can be restored. The default is the configured archive.
 
-    This reads only the names of the objects, so it shows a gap in the log, but not a damaged object.
+    This does not read the data, so it shows a gap in the log, but not a damaged object.
     """
     store = _open(options, location)
     if not (timelines := reader.timelines(store)):
@@ -108,13 +109,25 @@ def _timeline_text(timeline: Timeline) -> str:
     checked = f"last checked {replay.time_text(checks[-1].time_ms)}" if checks else "never checked"
     heading = f"Timeline {timeline.name}: {len(bases)} base backup{'s' * (len(bases) > 1)}, {checked}"
     ranges = [" to ".join(replay.moment_text(end.revision, end.time_ms) for end in span) for span in timeline.spans()]
-    return f"{heading}\n  " + "\n  a gap in the log, which cannot be restored\n  ".join(ranges)
+    origin = _origin(timeline)
+    cluster = f"cluster {origin['cluster'] or 'unknown'} (id {origin['cluster_id'] or 'unknown'})"
+    parent = f"parent {origin['parent']}" if origin["parent"] else "no recorded parent"
+    return f"{heading}\n  {cluster}, {parent}\n  " + "\n  a gap in the log, which cannot be restored\n  ".join(ranges)
+
+
+def _origin(timeline: Timeline) -> dict[str, str | None]:
+    origin = {"cluster": None, "cluster_id": None, "parent": timeline.parent()}
+    with contextlib.suppress(CorruptData, WrongRelease):  # Such a timeline must still be listed and deleted.
+        if manifest := timeline.last_manifest():
+            origin |= {"cluster": manifest.cluster, "cluster_id": manifest.cluster_id or None}
+    return origin
 
 
 def _timeline_document(timeline: Timeline) -> dict[str, Any]:
     checks = timeline.checks()
     return {
         "timeline": timeline.name,
+        **_origin(timeline),
         "ranges": [{"from": _document(span.first), "to": _document(span.last)} for span in timeline.spans()],
         "bases": [*map(_document, timeline.bases())],
         "last_check": _document(checks[-1]) if checks else None,

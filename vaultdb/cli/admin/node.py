@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import click
 
-from vaultdb.cli.admin_client import admin_of
+from vaultdb.cli.admin_client import admin_of, drop_spent_token, http_addresses
 from vaultdb.cli.console import echo_if_possible
 from vaultdb.cli.options import ClusterOptions, Setting, cluster_options
 from vaultdb.client.admin import address_of
 from vaultdb.cluster import discovery, foreground, joining
-from vaultdb.config import Config
+from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import Fatal
+from vaultdb.net import known_members
 from vaultdb.runtime import logs
 from vaultdb.supervisor import memory, supervisor
 
@@ -60,7 +62,7 @@ def node(
     configuration = memory.fit_to_memory(given, nodes=1)
     try:
         if seed is not None and name is not None:
-            this_node = joining.join(configuration, name, wanted, admin_of(configuration, [address_of(seed)]), listen)
+            this_node = _join(configuration, name, wanted, address_of(seed), listen)
             echo_if_possible(
                 f"{this_node.name} is member {this_node.id} of the cluster, and will serve at {this_node.http_url}."
             )
@@ -83,6 +85,18 @@ def node(
     sys.exit(int(code))
 
 
+def _join(config: Config, name: str, wanted: dict[str, Any], seed: tuple[str, int], listen: str | None) -> NodeConfig:
+    # A wiped node has forgotten the members, and the one that it joined through may be gone by now.
+    is_wiped = config.cluster.auto_rebuild and not (config.data_path / name / "identity.json").exists()
+    others = http_addresses(discovery.with_remembered(config)) if is_wiped else []
+    drop_spent_token(config, [seed, *others])
+    fallback = admin_of(config, others) if others else None
+    joined = joining.join(config, name, wanted, admin_of(config, [seed]), listen, fallback)
+    for directory in (config.scratch_path, config.history_path):
+        known_members.save(config, directory, joined.config.nodes)
+    return joined
+
+
 @click.command("monitor")
 @cluster_options
 @click.option("--test-alert", is_flag=True, help="Send a test alert to every receiver, report the results, and exit.")
@@ -99,7 +113,8 @@ def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
 
     logs.configure(configuration.logging, process="monitor")
     try:
-        code = monitor(discovery.endpoints(configuration)[0], foreground.ForegroundSupervision())
+        found, _ = discovery.endpoints(discovery.with_joined(configuration))
+        code = monitor(discovery.with_remembered(found), foreground.ForegroundSupervision())
     except Fatal as error:
         click.echo(f"Error: {error}", err=True)
         code = error.exit_code

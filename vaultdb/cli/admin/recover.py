@@ -64,8 +64,9 @@ def recover_cluster(
             node = recover.target_of(configuration, source, end, name)
             for line in survivors.compare(configuration, source, end, others, ignored):
                 click.echo(line)
-            archive = configuration.backup.archive
-            if archive and (warning := lineage.compare_survivor(archive, end.cluster_id, end.index)):
+            if not (archive := configuration.backup.archive):
+                click.echo("No archive is configured, so none was checked for later writes.")
+            elif warning := lineage.compare_survivor(archive, end.cluster_id, end.index):
                 warn(warning)
             _confirm(end, yes=yes)
             if not yes:  # A node may have come back while the prompt was waiting.

@@ -53,7 +53,8 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
         found = health.report_of(discovery.discover(cluster.config), observer)
     seen, leader = found.view, found.view.leader_name
     if as_json:
-        nodes = [node.to_json() for node in seen.nodes]
+        learners = seen.learners
+        nodes = [node.to_json() | {"learner": node.node.id in learners} for node in seen.nodes]
         launcher = cluster.launcher.record() if cluster.launcher else None
         summary = {"serves": seen.serves, "leader": leader, "launcher": launcher, "nodes": nodes}
         findings = [finding.to_json(found.now_ms) for finding in found.findings]

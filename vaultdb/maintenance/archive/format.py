@@ -4,6 +4,7 @@
     timelines/<timeline>/files/<sha256>.<part>                             up to 8 MiB of a file of a base backup
     timelines/<timeline>/log/<group>/<first>-<index>-<revision>-<time>     the log entries from <first> to <index>
     timelines/<timeline>/checks/<index>-<revision>-<time>                  the state hash of a successful restore check
+    timelines/<timeline>/parent/<timeline>                                 names the timeline that this one came from
 
 A *timeline* is the history of one cluster, from its creation or restore on. Its name is the time at which it began and
 a random number, as in 20261220T103159Z-5d1f2a9c. Numbers are decimal, and padded so that names sort numerically. Times
@@ -35,7 +36,7 @@ from vaultdb.runtime.checkpoint import ManifestFile
 
 VERSION = 1
 TIMELINES = "timelines"
-BASES, FILES, LOG, CHECKS = "bases", "files", "log", "checks"
+BASES, FILES, LOG, CHECKS, PARENT = "bases", "files", "log", "checks", "parent"
 PART_BYTES = 8 * limits.MIB
 SEGMENT_ENTRIES_MAX = 10_000
 """The most entries in a segment. It bounds how far back a reader must list to find the segment with a given entry."""

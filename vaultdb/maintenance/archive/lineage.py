@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from vaultdb.errors import BadRequest, ConfigInvalid, CorruptData, Unavailable, VaultError
 from vaultdb.maintenance.archive import reader
-from vaultdb.maintenance.archive.format import Position
+from vaultdb.maintenance.archive.format import Position, timeline_start_ms
 from vaultdb.maintenance.archive.reader import Timeline
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.maintenance.restore import REVISIONS_BUMP
@@ -68,17 +68,35 @@ def choose_bump(
 
 
 def compare_survivor(location: str, cluster_id: str, index: int) -> str | None:
-    """Return a warning if the archive at `location` may have more of a cluster's log than a node that has `index`."""
+    """Return a warning unless the archive at `location` can be read, covers the cluster `cluster_id`, and has nothing
+    later than a node whose log ends at `index`.
+    """
     try:
-        for timeline in reversed(reader.timelines(open_store(location, patience_ms=0))):
-            bases, end = timeline.bases(), _end(timeline)
-            if bases and end.index > index and timeline.manifest(bases[-1]).cluster_id == cluster_id:
-                return (
-                    f"the archive has {end.index - index:,} later log entries, up to revision {end.revision}. To keep"
-                    f" their writes, run `vaultdb restore {shlex.quote(location)} --timeline {timeline.name}` instead."
-                )
+        ends = {one: _end(one) for one in reader.timelines(open_store(location, patience_ms=0))}
+        own = [one for one in ends if (manifest := one.last_manifest()) and manifest.cluster_id == cluster_id]
     except VaultError as error:
         return f"cannot check whether the archive has later writes: {error}."
+    if not own:
+        found = "has only other timelines (see `vaultdb archive list`)" if ends else "is missing or empty"
+        return f"cannot check whether this cluster has archived later writes: the archive {location} {found}."
+    began_ms, revision = timeline_start_ms(own[0].name), max(ends[one].revision for one in own)
+    for timeline, end in reversed(ends.items()):
+        restore = f"`vaultdb restore {shlex.quote(location)} --timeline {timeline.name}`"
+        if timeline not in own:
+            # A timeline's name has whole seconds. Revisions rise with each restore, even if a clock was wrong.
+            has_diverged = end.revision > revision or end.time_ms >= began_ms + 1_000
+        elif end.index > index:
+            return (
+                f"the archive has {end.index - index:,} later log entries, up to revision {end.revision}. To keep"
+                f" their writes, run {restore} instead."
+            )
+        else:  # The cluster's disks were rolled back if an older timeline goes further, but ends earlier.
+            has_diverged = any(ends[one].index > end.index and ends[one].time_ms < end.time_ms for one in own)
+        if has_diverged:
+            return (
+                f"the archive has another timeline, up to revision {end.revision}, whose writes this data may lack."
+                f" If the cluster has been restored or recovered since, run {restore} instead."
+            )
     return None
 
 

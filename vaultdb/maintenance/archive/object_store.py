@@ -43,9 +43,8 @@ class ObjectStore:
         try:
             from obstore import exceptions, store
         except ImportError as error:
-            raise ConfigInvalid(
-                url, ["object storage requires the obstore package; install it with `pip install 'vaultdb[archive]'`"]
-            ) from error
+            advice = f"install it with `{sys.executable} -m pip install obstore`"
+            raise ConfigInvalid(url, [f"object storage requires the obstore package; {advice}"]) from error
         self._exceptions = exceptions
         self._patience_ms = patience_ms
         self._has_answered = False
@@ -62,9 +61,12 @@ class ObjectStore:
         def put() -> bool:
             try:
                 self._store.put(name, content, mode="create")
-            except self._exceptions.AlreadyExistsError:
+            except self._exceptions.AlreadyExistsError as conflict:
                 # S3 also reports a conflict with a concurrent upload in this way, and that upload may still fail.
-                self._store.head(name)
+                try:
+                    self._store.head(name)
+                except (FileNotFoundError, self._exceptions.NotFoundError):
+                    raise conflict from None
                 return False
             return True
 
@@ -123,6 +125,8 @@ class ObjectStore:
 
     def _patience_after(self, error: Exception) -> int:
         """Return for how many milliseconds to retry a request that fails with `error`."""
+        if isinstance(error, self._exceptions.AlreadyExistsError):  # The request conflicted with another one.
+            return self._patience_ms
         message = str(error)
         if status := _STATUS.search(message):
             return self._patience_ms if _TRANSIENT_STATUS.match(status[2]) or "RequestTimeout<" in message else 0

@@ -105,6 +105,14 @@ class Timeline:
     def manifest(self, base: Position) -> Manifest:
         return checkpoint.parse(json.loads(self._read_body(self.path(fmt.BASES, fmt.position_name(base)))))
 
+    def last_manifest(self) -> Manifest | None:
+        """Return the manifest of the newest base, which identifies the cluster, or None if there is no base."""
+        return next(map(self.manifest, self.bases()[-1:]), None)
+
+    def parent(self) -> str | None:
+        """Return the name of the timeline whose data this one began with, if that is recorded."""
+        return next((name.rpartition("/")[2] for name in self.store.names(self.path(fmt.PARENT))), None)
+
     def fetch_base(self, base: Position, directory: Path, on_bytes: Callable[[int], None]) -> Manifest:
         """Download a base into the new or empty `directory`, which then is an ordinary backup.
 

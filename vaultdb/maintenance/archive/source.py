@@ -13,10 +13,11 @@ import msgpack
 
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.client.node_http import NodeHttpClient, Response
-from vaultdb.config import Config
+from vaultdb.cluster.discovery import member_addresses
+from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import Compacted, ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, VaultError
 from vaultdb.maintenance.archive.format import Position
-from vaultdb.net import hosts, tokens
+from vaultdb.net import hosts, known_members, tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.logs import logger
 
@@ -57,6 +58,7 @@ class ClusterSource:
         """`wanted` is the name or id of the member to use whenever it answers. Raises ConfigInvalid if the token or the
         certificates cannot be read.
         """
+        self._config = config
         self._wanted = wanted
         self._wanted_id: int | None = None
         self._is_diverted = False
@@ -101,18 +103,21 @@ class ClusterSource:
                 client.request("PUT", "/cluster/archiver/report", json.dumps(report).encode())
 
     def find_wanted(self) -> None:
-        """Look up the wanted member, if the cluster answers. Raises ConfigInvalid if it has no such member."""
+        """Look up the members, if the cluster answers. Raises ConfigInvalid if the wanted one is not among them."""
         names: list[str] = []
-        if self._wanted is not None:
+        if self._wanted is not None or self._remembered():
             with contextlib.suppress(VaultError):
                 names = self.refresh_members()
-        if names and self._wanted_id is None:
+        if names and self._wanted is not None and self._wanted_id is None:
             raise ConfigInvalid("--node", [f"there is no node {self._wanted!r}; the nodes are {', '.join(names)}"])
 
     def refresh_members(self) -> list[str]:
         """Update the members' addresses, go back to the wanted member, and return the members' names."""
-        rows = self._admin(self._addresses(), _REPORT_TIMEOUT_S).members()["members"]
-        self._members = {row["id"]: (row["host"], row["http_port"]) for row in rows if row["host"]} or self._members
+        document = self._fetch_members()
+        rows = document["members"]
+        if members := member_addresses(document):
+            self._members = {member.id: (member.host, member.http_port) for member in members}
+            known_members.save(self._config, self._config.scratch_path, members)
         self._wanted_id = next((row["id"] for row in rows if self._wanted in (str(row["name"]), str(row["id"]))), None)
         self._preferred = self._wanted_address() or self._preferred
         return [str(row["name"]) for row in rows]
@@ -132,6 +137,22 @@ class ClusterSource:
         address = self._addresses()[0]
         found = self._admin([address], _DIGEST_TIMEOUT_S).digest()
         return StateHash(found["applied_index"], found["revision"], found["digest"], hosts.with_port(*address))
+
+    def _fetch_members(self) -> dict[str, Any]:
+        try:
+            return self._admin(self._addresses(), _REPORT_TIMEOUT_S).members()
+        except Unavailable:
+            for member in self._remembered():
+                with contextlib.suppress(VaultError):
+                    document = self._admin([(member.host, member.http_port)], _REPORT_TIMEOUT_S).members()
+                    if member in member_addresses(document):  # Another node may have taken over the address.
+                        return document
+            raise
+
+    def _remembered(self) -> list[NodeAddress]:
+        """Return the members that are known only from an earlier run, or from a node on this machine."""
+        members = known_members.load(self._config, self._config.scratch_path)
+        return [member for member in members if (member.host, member.http_port) not in self._addresses()]
 
     def _request(self, method: str, path: str) -> Response:
         failures: dict[Address, VaultError] = {}

@@ -13,6 +13,7 @@ from typing import Protocol
 from urllib.parse import unquote, urlsplit
 
 from vaultdb.errors import ConfigInvalid, NotFound, Unavailable
+from vaultdb.maintenance.owner import copy_owner
 from vaultdb.runtime import clock, disks, locations
 
 PATIENCE_MS = 120_000
@@ -84,14 +85,15 @@ class DirectoryStore:
     def create(self, name: str, content: bytes) -> bool:
         path, partial = self._root / name, self._root / _PARTIAL / secrets.token_hex(8)
         with self._translating_errors():
-            _make_directory(partial.parent)
+            self._make_directory(partial.parent)
             _delete_abandoned(partial.parent)
             try:
                 with open(partial, "xb", opener=disks.open_private) as file:
+                    _inherit_owner(partial)
                     file.write(content)
                     file.flush()
                     os.fsync(file.fileno())
-                _make_directory(path.parent)
+                self._make_directory(path.parent)
                 is_new = _link(partial, path)
                 disks.sync_directory(path.parent)
                 return is_new
@@ -128,6 +130,14 @@ class DirectoryStore:
             for folder in Path(name).parents[:-1]:
                 (self._root / folder).rmdir()
 
+    def _make_directory(self, directory: Path) -> None:
+        if not directory.is_dir():
+            self._make_directory(directory.parent)
+            directory.mkdir(mode=0o700, exist_ok=True)
+            if self._root in directory.parents:
+                _inherit_owner(directory)
+            disks.sync_directory(directory.parent)
+
     def _children(self, folder: str) -> list[str]:
         """Return the sorted names in `folder`. Those of directories end with a slash."""
         with self._translating_errors():
@@ -145,11 +155,10 @@ class DirectoryStore:
             raise Unavailable(f"{error.filename or self.location}: {error.strerror}") from error
 
 
-def _make_directory(directory: Path) -> None:
-    if not directory.is_dir():
-        _make_directory(directory.parent)
-        directory.mkdir(mode=0o700, exist_ok=True)
-        disks.sync_directory(directory.parent)
+def _inherit_owner(path: Path) -> None:
+    """Give what root has created to the owner of its directory, so that the archiver can read and prune it."""
+    with contextlib.suppress(PermissionError):  # A network share may not let root do that.
+        copy_owner(path, path.parent)
 
 
 def _delete_abandoned(directory: Path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgpack
 
+from vaultdb import limits
 from vaultdb.errors import CorruptData, IoFailed
 from vaultdb.maintenance.archive import format as fmt
 from vaultdb.maintenance.archive.format import Position, Segment
@@ -32,8 +33,17 @@ class TimelineWriter(Timeline):
         """Upload the backup in `directory` with `add_files`, then add its manifest, and return its position."""
         manifest = self.add_files(directory, on_bytes)
         base = Position(manifest.index, manifest.revision, inspection.recorded_ms(directory))
+        self._record_parent(directory)
         self._create(fmt.BASES, fmt.position_name(base), json.dumps(manifest.document(), indent=1).encode())
         return base
+
+    def _record_parent(self, directory: Path) -> None:
+        """Record the last other timeline to which the data in `directory` was archived, if there is one."""
+        with inspection.open_read_only(directory) as engine:
+            rows = engine.read([limits.TIMELINE_KEY, limits.PARENT_TIMELINE_KEY])
+        names = (row[0].decode().partition(" ")[2] for row in rows if row)
+        if parent := next((name for name in names if name != self.name), None):
+            self._create(fmt.PARENT, parent, b"")
 
     def add_files(self, directory: Path, on_bytes: Callable[[int], None]) -> checkpoint.Manifest:
         """Upload the files of the backup in `directory`, whose checksums the caller has verified.
