@@ -10,6 +10,7 @@ from tests.api.resp.lua import test_execution
 from tests.btree.store import use_tiny_pages
 from vaultdb import limits
 from vaultdb.api.resp.datatypes import scanning
+from vaultdb.btree.tree import Tree
 from vaultdb.kv import hashes
 
 run = test_execution.run
@@ -171,6 +172,30 @@ def test_a_script_sees_doubles_and_pairs_in_resp3(run):
 
     async def scenario(client):
         assert await client.ask_all([("ZADD", "k", "1.5", "a"), ("EVAL", script, 1, "k")]) == [1, 3]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("line", ["RPUSH k X", "SADD k X", "ZADD k 1 X", "HSET k X X"])
+def test_elements_of_the_maximum_size(run, line):
+    elements = [(b"%d" % number).ljust(limits.VALUE_BYTES_MAX) for number in range(3)]
+
+    async def scenario(client):
+        for element in elements:
+            assert await client.ask(*[element if word == "X" else word for word in line.split()]) in (1, 2, 3)
+        (found,) = await ask(client, READ[(await client.ask("TYPE", "k")).decode()] % "k")
+        assert set(found) >= set(elements)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kind", FILL)
+def test_a_range_that_is_too_large_for_a_reply_is_not_read(run, monkeypatch, kind):
+    async def scenario(client):
+        await fill(client, kind)
+        monkeypatch.setattr(limits, "REDIS_ANSWER_BYTES_MAX", 1_000)
+        monkeypatch.delattr(Tree, "chunks")
+        assert "the reply would exceed" in (await ask(client, READ[kind] % "k"))[0]
 
     run(scenario)
 

@@ -14,6 +14,7 @@ GET and SET translate to a single read or write (plans.py), so they need no tran
 
     command.py, usage.py, arguments.py   how a command is defined and its arguments are parsed
     commands/, native/                   the commands of Redis, and VaultDB's own
+    datatypes/                           how lists, sets, sorted sets and streams use the trees of vaultdb/btree
     lua/, pubsub/                        scripts; messages and keyspace notifications
     merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
     long_replies.py                      encodes replies with many elements in time slices

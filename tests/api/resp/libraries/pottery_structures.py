@@ -2,7 +2,7 @@
 
 import sys
 
-from pottery import NextID, RedisCounter, RedisDict, Redlock
+from pottery import NextID, RedisCounter, RedisDeque, RedisDict, RedisList, RedisSet, Redlock
 from redis import Redis
 
 client = Redis(port=int(sys.argv[1]))
@@ -21,3 +21,7 @@ print(dict(positions), "AAPL" in positions, len(positions))
 counted = RedisCounter("abracadabra", redis=client, key="letters")
 counted.update("bar")
 print(sorted(counted.items()))
+orders, recent = RedisList([1, 2, 3], redis=client, key="list"), RedisDeque("abc", 3, redis=client, key="deque")
+orders.insert(1, 9)
+recent.append("d")
+print(list(orders), list(recent), sorted(RedisSet("abca", redis=client, key="set")))

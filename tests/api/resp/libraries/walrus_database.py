@@ -1,4 +1,4 @@
-"""walrus: its cache and hashes. Its locks are not tested, because they need Redis lists."""
+"""walrus: its cache, locks and containers."""
 
 import sys
 
@@ -22,3 +22,13 @@ account = database.Hash("account")
 account.update(name="desk", balance=5)
 account.incr("balance", 10)
 print(sorted(account.items()), len(account))
+with database.lock("book", ttl=3_600_000):
+    print(database.lock("book").acquire(block=False))
+orders, venues, bids = database.List("orders"), database.Set("venues"), database.ZSet("bids")
+orders.extend("abc")
+venues.add("XNAS", "XLON")
+bids.add({"a": 100.1, "b": 99.5})
+print(orders.popleft(), list(orders), sorted(venues), list(bids))
+database.Stream("trades").add({"price": 100}, id="1-1")
+group = database.consumer_group("risk", ["trades"])
+print(group.create(), group.read(), group.trades.ack("1-1"))

@@ -7,7 +7,7 @@ from functools import partial
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_double, parse_integer
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import rank_range
+from vaultdb.api.resp.datatypes.access import check_reply, check_work, rank_range
 from vaultdb.api.resp.datatypes.sorted_set import Scored, SortedSet, open_sorted_set, scored_reply, store_sorted_set
 from vaultdb.api.resp.replies import SYNTAX, CommandError, Reply
 from vaultdb.api.resp.txn.buffer import TxnBuffer
@@ -74,8 +74,12 @@ def _select(
     else:
         zset, start, stop = find(buffer, key, high, low) if reverse else find(buffer, key, low, high)
         end = offset if offset < 0 else stop - start if count < 0 else min(offset + count, stop - start)
-    items = zset.read(stop - end, stop - offset, True) if reverse else zset.read(start + offset, start + end)
-    return items, with_scores
+    start, stop = (stop - end, stop - offset) if reverse else (start + offset, start + end)
+    if stores:
+        check_work(stop - start, zset.order.size_between(start, stop))
+    else:
+        check_reply(zset.order, start, stop)
+    return zset.read(start, stop, bool(reverse)), with_scores
 
 
 def _zrange(find: _Finder | None, buffer: TxnBuffer, arguments: Arguments, *, reverse: bool | None = False) -> Reply:

@@ -16,7 +16,7 @@ from vaultdb.api.resp.arguments import (
     parse_timeout_ms,
 )
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import check_elements, end_range, keys_to_change, random_items
+from vaultdb.api.resp.datatypes.access import check_elements, check_reply, end_range, keys_to_change, random_items
 from vaultdb.api.resp.datatypes.scanning import parse_cursor, scan_tree
 from vaultdb.api.resp.datatypes.sorted_set import decode_score, open_sorted_set, scored_reply
 from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, format_double
@@ -99,6 +99,7 @@ def _take_from_first(buffer: TxnBuffer, keys: list[bytes], highest: bool, count:
     for key in keys:
         if (zset := open_sorted_set(buffer, key)) and count:
             start, stop = end_range(len(zset), count, highest)
+            check_reply(zset.order, start, stop)
             pairs = list(map(list, zset.read(start, stop, highest)))
             zset.remove(start, stop)
             buffer.put_collection(key, zset.collection)

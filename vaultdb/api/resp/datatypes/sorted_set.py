@@ -15,7 +15,6 @@ from vaultdb.api.resp.datatypes.access import (
     in_order,
     keys_to_change,
     open_collection,
-    read_items,
     store_result,
 )
 from vaultdb.api.resp.replies import PairsReply, Reply
@@ -60,8 +59,7 @@ class SortedSet:
         return self.order.rank((int.from_bytes(encode_score(score)) + or_equal).to_bytes(_SCORE_BYTES))
 
     def read(self, start: int, stop: int, reverse: bool = False) -> Iterator[Scored]:
-        """Yield a range of ranks. Raises CommandError if it is too large for a reply."""
-        return ((key[_SCORE_BYTES:], decode_score(key)) for key, _ in read_items(self.order, start, stop, reverse))
+        return ((key[_SCORE_BYTES:], decode_score(key)) for key, _ in self.order.items(start, stop, reverse))
 
     def update(self, scores: dict[bytes, float]) -> None:
         outdated, added = [], []
