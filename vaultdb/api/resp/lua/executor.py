@@ -78,7 +78,7 @@ class JobExecutor:
             replies = [
                 encode(limit.check(self._execute_request(running, [*one])), job.protocol) for one in job.requests
             ]
-            return JobDone(replies, running.buffer.commit_command())
+            return JobDone(replies, running.buffer.commit_command(), running.collection_bytes)
         except (ScriptAborted, LogTimeNeeded):
             return running.missing
         except CommandError as exception:
@@ -122,6 +122,7 @@ class _RunningJob:
             self.buffer.count_subscribers = self._count_subscribers
         self.protocol = job.protocol
         self.is_read_only = False
+        self.collection_bytes = 0
         self.missing = _MISSING_TIME
         """The data that the job lacked when it was aborted. The initial value asks for the time of the cluster's clock,
         because that is the only case in which a job is aborted (by LogTimeNeeded) without this attribute being set.
@@ -193,7 +194,10 @@ class _RunningJob:
                 self._fetch(MissingData(keys=missing))
             if self._explores:
                 self.keys_read.update((key, None) for key in keys if key in self._found)
-            return key_command.execute(arguments, self.buffer)
+            reply = key_command.execute(arguments, self.buffer)
+            if command.writes and any(map(self.buffer.is_collection, keys)):
+                self.collection_bytes += sum(map(len, arguments))
+            return reply
         except (CommandError, Rejected) as exception:
             return EncodedReply(error_reply(exception))
 

@@ -61,6 +61,8 @@ class JobDone(NamedTuple):
     """
     command: commands.Txn | None
     """The command that commits the changes, or None if there are none."""
+    collection_bytes: int = 0
+    """The size of the arguments with which scripts have changed collections. It counts towards the token's limit."""
 
 
 class JobRefused(NamedTuple):

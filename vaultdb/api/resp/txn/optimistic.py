@@ -43,6 +43,7 @@ from vaultdb.api.resp.txn.buffer import is_consistent_snapshot, state_of
 from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN, Committer
 from vaultdb.api.resp.txn.execution import CollectionChanged, Execution
 from vaultdb.api.resp.txn.staging import needs_staging, stage
+from vaultdb.kv import effects
 from vaultdb.kv.commands import Txn
 from vaultdb.kv.store import stored_bytes
 
@@ -204,6 +205,8 @@ class OptimisticExecutor:
         of the reads that fetched its keys.
         """
         assert not isinstance(outcome, ExploredKeys), "internal error: a transaction returned keys instead of a result"
+        if isinstance(outcome, JobDone) and outcome.collection_bytes and outcome.command is not None:
+            _charge_script(attempt, outcome.command, outcome.collection_bytes)
         if isinstance(outcome, JobRefused):
             attempt.callback(CommandError(outcome.reason))
         elif isinstance(outcome, MissingData):
@@ -309,6 +312,13 @@ class OptimisticExecutor:
 
 def _has_watched_change(attempt: TxnAttempt) -> bool:
     return any(state_of(attempt.found[key]) != state for key, state in attempt.transaction.watched.items())
+
+
+def _charge_script(attempt: TxnAttempt, command: Txn, collection_bytes: int) -> None:
+    """Charge a script's changes to its token once, so that staging and retries are free. Raises Busy."""
+    size_bytes = effects.written_bytes(command) + collection_bytes
+    node = attempt.transaction.node.reserve_writes(len(effects.written_keys(command)), size_bytes)
+    attempt.transaction = attempt.transaction._replace(node=node)
 
 
 async def _staged(attempt: TxnAttempt, replies: list[Reply], command: Txn) -> JobDone:
