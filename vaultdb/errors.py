@@ -485,6 +485,7 @@ FAILURES: dict[str, type[Rejected]] = {
         TooMany,
         AnswerTooLarge,
         TooMuchAtOnce,
+        Busy,
     )
 }
 """Maps error codes to exception classes, for commands that fail in the state machine. It reports such a failure as

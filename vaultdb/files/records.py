@@ -70,6 +70,8 @@ def make_record(location: Location, prefix: str, key: str, value: str | bytes) -
         return RecordError(
             location, f"the key {shown(key)} has {key_bytes:,} bytes; the maximum is {limits.KEY_BYTES_MAX:,}"
         )
+    if content.startswith(limits.COLLECTION_MARKER):
+        return RecordError(location, "the value is the summary of a Redis collection, which lacks its elements")
     if len(content) > limits.VALUE_BYTES_MAX:
         return RecordError(location, f"the value has {len(content):,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
     return ImportRecord(location, prefix + key, content)

@@ -22,6 +22,7 @@ from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
 from vaultdb.kv.failures import (
     IDEMPOTENCY_MISMATCH,
     MESSAGES,
+    RESERVATION_ENDED,
     SEQUENCE_NOT_OPEN,
     TOO_MANY,
     TOO_MUCH_AT_ONCE,
@@ -40,7 +41,7 @@ WEIGHT_BYTES = limits.KIB
 
 The results of a million keys therefore take at most a GiB.
 """
-_NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY)
+_NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY, RESERVATION_ENDED)
 """Failures that are not stored, because the client is asked to send the same command again."""
 
 

@@ -19,6 +19,7 @@ SEQUENCE_NOT_OPEN = "sequence_not_open"
 IDEMPOTENCY_MISMATCH = "idempotency_mismatch"
 TOO_MANY = "too_many"
 ANSWER_TOO_LARGE = "answer_too_large"
+RESERVATION_ENDED = "busy"
 TOO_MUCH_AT_ONCE = "too_much_at_once"
 """The commands of one log entry together read or removed too much.
 
@@ -37,6 +38,7 @@ MESSAGES = {
     IDEMPOTENCY_MISMATCH: "this idempotency key or sequence number was already used for a different command",
     TOO_MANY: "the cluster has too many sessions or leases; close unused ones, or wait until they expire",
     ANSWER_TOO_LARGE: "the transaction reads or returns too much data; split it into smaller transactions",
+    RESERVATION_ENDED: "the change took too long to replicate, so nothing was changed; send it again",
     TOO_MUCH_AT_ONCE: "the command was rejected because concurrent commands read or deleted too much; send it again",
 }
 

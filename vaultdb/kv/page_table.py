@@ -20,7 +20,7 @@ from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.kv import rows
 from vaultdb.kv.commands import PagesOp, end_of_prefix
 from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
-from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
+from vaultdb.kv.failures import RESERVATION_ENDED, CommandFailed
 from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import Versioned, root_of, stored_bytes
@@ -33,7 +33,6 @@ STEP_PAGES = 256
 _STEP_BYTES = 2 * limits.MIB
 _STEP_MS = 10
 """One entry removes about STEP_PAGES or _STEP_BYTES of garbage. The rest is due this much later."""
-_EXPIRED = "the change took too long to replicate, so nothing was changed; send it again"
 
 
 class PageTable:
@@ -48,7 +47,7 @@ class PageTable:
     def check(self, op: PagesOp) -> None:
         """Raise CommandFailed unless exactly the pages that `op` builds on have been staged, and are still reserved."""
         if (op.staged or op.stages) and self._reservation(op.collection + op.stamp)[1] != op.staged:
-            raise CommandFailed(TOO_MUCH_AT_ONCE, _EXPIRED)
+            raise CommandFailed(RESERVATION_ENDED)
 
     def write(self, op: PagesOp) -> None:
         """Apply an operation that `check` has accepted."""

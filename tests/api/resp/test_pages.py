@@ -13,12 +13,12 @@ from tests.btree.store import use_tiny_pages
 from vaultdb import limits
 from vaultdb.api.gateway.pages import StoredPages
 from vaultdb.api.model.admin import UsageSpec
+from vaultdb.api.model.levels import STALE
+from vaultdb.api.resp.commands import lookup_command
 from vaultdb.api.resp.replies import WRONG_TYPE
 from vaultdb.api.resp.txn import pages, staging
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.buffer import TxnBuffer
-from vaultdb.api.resp.commands import lookup_command
-from vaultdb.api.model.levels import STALE
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.kv import commands, page_table, rows
 from vaultdb.versions import NEWEST
