@@ -80,8 +80,6 @@ class Blocked(NamedTuple):
     """The reply inside MULTI and scripts, where nothing waits."""
     arguments: list[bytes] | None = None
     """The arguments for later runs, if they differ."""
-    consumes: bool = True
-    """Whether the command removes what it finds, so that the next waiter cannot have it."""
 
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"

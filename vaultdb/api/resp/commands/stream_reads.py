@@ -55,7 +55,7 @@ class _Request:
     def nothing_found(self, arguments: Arguments | None = None) -> Reply:
         if self.timeout_ms is None:
             return NULL_ARRAY
-        return Blocked(self.keys, self.timeout_ms, arguments=arguments, consumes=False)
+        return Blocked(self.keys, self.timeout_ms, arguments=arguments)
 
 
 def _find_keys(arguments: Arguments) -> list[bytes]:
