@@ -72,7 +72,9 @@ class TrackedNode:
     reads_per_s: float | None = None
     known_processes: dict[str, ProcessStatus] = field(default_factory=dict)
     member_role: str | None = None
-    """The node's role in the newest membership, or None until a membership is known."""
+    """The node's role in the newest membership, or None for a configured voter until a membership is known."""
+    is_spare: bool = False
+    site: str | None = None
 
     @property
     def votes(self) -> bool:
@@ -162,7 +164,9 @@ class Collector:
         self.config = config
         self._observer = Observer.for_this_process("the monitor", tokens.describe_source(config.security.token_file))
         self.poll_ms = max(config.monitor.poll_ms, limits.POLL_MS_MIN)
-        self.nodes = [TrackedNode(address) for address in config.nodes]
+        self.nodes = [
+            TrackedNode(one, member_role=LEARNER if one.id in config.learners else None) for one in config.nodes
+        ]
         self.archive: ArchiveSummary | None = None
         self.version = 0
         self.nodes_version = 0
@@ -335,12 +339,15 @@ class Collector:
         self.nodes = []
         for member in sorted(members, key=lambda member: member.address.id):
             node = before.pop(member.address.id, None)
+            role = "voter" if member.votes else "spare" if member.is_spare else LEARNER
             if node is None or node.address != member.address:
                 node = TrackedNode(member.address)
-                texts.append(f"{member.address.name} joined as a {member.role}")
-            elif node.votes != member.votes:
-                texts.append(f"{member.address.name} is now a {member.role}")
-            node.member_role = member.role
+                texts.append(f"{member.address.name} joined as a {role}")
+            elif node.votes and member.is_spare:
+                texts.append(f"{member.address.name} was replaced as a voter, and is now a spare")
+            elif (node.votes, node.is_spare) != (member.votes, member.is_spare):
+                texts.append(f"{member.address.name} is now a {role}")
+            node.member_role, node.is_spare, node.site = member.role, member.is_spare, member.site
             self.nodes.append(node)
         texts += [f"{node.address.name} was removed from the cluster" for node in before.values()]
         if self.node_ids != tuple(node.address.id for node in self.nodes):

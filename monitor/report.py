@@ -160,6 +160,8 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
         "docs_url": f"{collector.config.url_of(address)}/docs",
         "status_url": f"{collector.config.url_of(address)}/status",
         "member_role": node.member_role,
+        "spare": node.is_spare,
+        "site": node.site,
         "contact": node.contact,
         "contact_ms": _age_ms(node.contact_since_ns or None, now_ns),
         "reason": node.reason,

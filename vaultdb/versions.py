@@ -83,6 +83,8 @@ COMMANDS_WITH_GROUPS = 7
 """From this version of `commands` on, the commands of one request have a budget of their own (kv/budget.py)."""
 COMMANDS_WITH_FULL_CHARGES = 7
 """From this version of `commands` on, a comparison or command that fails is charged for everything that it has read."""
+COMMANDS_WITH_PLACEMENT = 7
+"""From this version of `commands` on, the member list holds sites, spares and leader priorities."""
 COMMANDS_WITH_COLLECTIONS = 7
 """From this version of `commands` on, keys can hold the collections of the Redis port."""
 

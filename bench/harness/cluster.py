@@ -447,9 +447,14 @@ class LocalCluster(Cluster):
             ports["peer"] = (peer_ports or {}).get(node, ports["peer"])
             lines += ["[[node]]", f"id = {node}", f'name = "node{node}"', f'host = "{self.host_of(node)}"']
             lines += [f"{kind}_port = {port}" for kind, port in ports.items()]
+            lines += self.placement_of(node)
         if self._root_sha256:
             lines.append(template.SECURITY.replace("TOKEN", self._root_sha256))
         return "\n".join([*lines, ""])
+
+    def placement_of(self, _node: int) -> list[str]:
+        """Return further lines for the node's table in the configuration, such as "spare = true"."""
+        return []
 
     def host_of(self, _node: int) -> str:
         """Return the host name or address that the configuration lists for a node."""

@@ -16,7 +16,7 @@ export class MembersPage {
   #members = new Table("Members", [
     ["Node", (node) => h("a", { href: pageOf(node.name) }, node.name)],
     ["State", (node) => h("span", { class: "badge", "data-kind": badgeOf(node)[1] }, badgeOf(node)[0])],
-    ["Membership", (node) => node.member_role ?? NONE],
+    ["Membership", (node) => (node.spare ? "spare" : node.member_role ?? NONE) + (node.site ? ` at ${node.site}` : "")],
     ["HTTP address", (node) => node.http_address],
     ["Release", (node) => node.status?.version ?? NONE],
     size("Data size", (status) => status.data_bytes),

@@ -28,6 +28,22 @@ groups:
           summary: "Just enough voters of {{ $labels.job }} are up; if one more is lost, writes are refused"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#processes
 
+      - alert: VaultDBNoSpare
+        expr: vaultdb_finding{code="no_spare"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The voter {{ $labels.member }} is unreachable; a learner can replace it if you promote it"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#spares
+
+      - alert: VaultDBSpareDown
+        expr: vaultdb_finding{code="spare_down"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The spare {{ $labels.member }} is unreachable, so it cannot replace a voter"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#spares
+
       - alert: VaultDBLeaderChanges
         expr: max by (job) (increase(vaultdb_leader_changes_total[10m])) > 3
         labels: {severity: warning}

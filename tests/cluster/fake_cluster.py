@@ -57,6 +57,8 @@ class FakeMembers:
         self.admin_requests += changes
         for change in changes:
             self._apply(dict(change))
+        if {"change": "demote", "id": self.leader} in changes:
+            self.leader = next(one["id"] for one in self.rows if one["role"] == "voter")
         failure, self.failure_after = self.failure_after, None
         if failure is not None:
             raise failure
@@ -83,6 +85,8 @@ class FakeMembers:
             if "id" not in change:
                 change["id"], self.next_id = self.next_id, self.next_id + 1
             self.rows.append(row(0, "", 0, role="learner", incarnation="") | change)
+        elif kind in ("demote", "spare"):
+            next(one for one in self.rows if one["id"] == change["id"]).update(change, role="learner")
         elif kind == "remove":
             self.rows = [one for one in self.rows if one["id"] != change["id"]]
         else:

@@ -535,3 +535,10 @@ def test_files_next_to_the_target_of_a_link_come_first(tmp_path: Path, with_keys
     loaded = config.load(tmp_path / "linked/test.toml", environment={})
     assert loaded.data_dir == f"{tmp_path}/real/data"
     assert loaded.security.cert_file == f"{tmp_path}/{used}/keys/{{name}}.crt"
+
+
+def test_learners_and_spares(tmp_path: Path) -> None:
+    assert load(tmp_path, NODE + 'site = "east"' + SECOND + "spare = true").learners == {1}
+    assert "at least one must be a voter" in faults(tmp_path, NODE + "learner = true")[0]
+    assert "a spare cannot have" in faults(tmp_path, NODE + SECOND + "spare = true\nlearner = false")[0]
+    assert faults(tmp_path, NODE + 'leader_priority = "high"')[0].startswith("node.node0.leader_priority: must be")

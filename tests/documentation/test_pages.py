@@ -24,7 +24,7 @@ from tests.documentation import generate
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
 from vaultdb.api.http.app import default_app
 from vaultdb.cli import Setting, cli
-from vaultdb.config import Config, NodeAddress
+from vaultdb.config import Config, NodeAddress, NodePlacement
 from vaultdb.runtime import checkpoint
 from vaultdb.runtime.checkpoint import Manifest
 
@@ -196,7 +196,7 @@ def test_every_documented_route_exists() -> None:
 
 def test_every_documented_setting_exists() -> None:
     sections = {name: set(getattr(kind, "__dataclass_fields__", ())) for name, kind in get_type_hints(Config).items()}
-    fields = {*sections, *get_type_hints(NodeAddress)}.union(*sections.values())
+    fields = {*sections, *get_type_hints(NodeAddress), *get_type_hints(NodePlacement)}.union(*sections.values())
     for page in PAGES:
         for text in code_in_text(page) - STATUS_FIELDS:
             section, _, field = text.partition(".")

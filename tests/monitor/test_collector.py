@@ -502,6 +502,14 @@ def test_the_monitor_follows_a_recovered_cluster(script: ScriptedCluster) -> Non
     assert script.names() == ["node4"]
 
 
+def test_a_replacement_is_an_event(script: ScriptedCluster) -> None:
+    spare = {"role": "learner", "spare": True}
+    script.report_membership(*FIVE[:4], FIVE[4] | spare, index=9)
+    script.poll()
+    script.report_membership(*FIVE[:3], FIVE[3] | spare, FIVE[4], index=11)
+    assert script.poll() == ["node3 was replaced as a voter, and is now a spare", "node4 is now a voter"]
+
+
 def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
     """A node that joined later is recognized as the leader."""
     script.report_membership(*FIVE, member(5), index=9)

@@ -13,6 +13,8 @@ READ_LEASE_SEEDS = 1_000_000
 """From this seed on, followers and learners ask for read leases."""
 READ_PATH_SEEDS = 2_000_000
 """From this seed on, the nodes run the real gateway, state machine and cache (read_path)."""
+STANDBY_SEEDS = 3_000_000
+"""From this seed on, the models are used again, and the cluster has sites, spares and leader priorities."""
 
 
 @dataclass(frozen=True)

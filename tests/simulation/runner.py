@@ -18,8 +18,9 @@ from bench.harness.results import CampaignResult
 from tests.simulation import rendering
 from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
-from tests.simulation.plan import READ_PATH_SEEDS
+from tests.simulation.plan import READ_PATH_SEEDS, STANDBY_SEEDS
 from tests.simulation.read_path.cluster import ReadPathCluster
+from tests.simulation.standby import StandbyCluster
 from tests.simulation.world import TRACE_LINES
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
@@ -40,7 +41,9 @@ class Outcome(NamedTuple):
 def quiet() -> None:
     """Silence the drivers' logging."""
     structlog.configure(
-        wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL), cache_logger_on_first_use=True
+        wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL),
+        logger_factory=structlog.ReturnLoggerFactory(),
+        cache_logger_on_first_use=True,
     )
 
 
@@ -67,6 +70,8 @@ def run_seed(seed: int, **options: Any) -> Cluster:
 
 
 def _cluster_of(seed: int, **options: Any) -> Cluster:
+    if seed >= STANDBY_SEEDS:
+        return StandbyCluster(seed, **options)
     return (ReadPathCluster if seed >= READ_PATH_SEEDS else Cluster)(seed, **options)
 
 

@@ -15,7 +15,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
-from tests.simulation.plan import QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS
+from tests.simulation.plan import QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
@@ -194,3 +194,28 @@ def test_a_failure_says_how_to_replay_it(monkeypatch: pytest.MonkeyPatch) -> Non
     assert "seed 42: everything is wrong" in text
     assert "python -m tests.simulation --first 42 --seeds 1 --trace" in text
     assert text.count("\n") > 100
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 24, marks=pytest.mark.long)])
+def test_spares_and_priorities_keep_their_rules_under_faults(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(STANDBY_SEEDS + seed).figures())
+    assert figures["replacements"] >= seeds // 4
+    assert figures["replacements_after_faults"] >= seeds // 4
+
+
+@pytest.mark.long
+@pytest.mark.sources
+@pytest.mark.parametrize(
+    ("name", "bug", "violation"),
+    [
+        ("_majority_site", lambda _: None, "moves the majority"),
+        ("_lasting", lambda since, *_: [*since], "was replaced after only"),
+        ("Autopilot._follow_priorities", lambda *_: None, "not a preferred voter"),
+    ],
+)
+def test_planted_bugs_of_the_autopilot_are_found(monkeypatch, name, bug, violation):
+    monkeypatch.setattr(f"vaultdb.consensus.members.autopilot.{name}", bug)
+    with pytest.raises(SimulationFailed, match=violation):
+        all(map(run_seed, range(STANDBY_SEEDS, STANDBY_SEEDS + 100)))

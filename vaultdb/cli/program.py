@@ -64,6 +64,8 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "members": ("admin.members", "List the members of the cluster."),
         "add": ("admin.members", "Add a configured node to the cluster."),
         "promote": ("admin.members", "Promote a caught-up learner to a voter."),
+        "spare": ("admin.members", "Let a learner replace an unreachable voter automatically."),
+        "switchover": ("admin.members", "Make exactly the given nodes the voters, without downtime."),
         "remove": ("admin.members", "Remove a node from the cluster."),
         "transfer": ("admin.members", "Transfer leadership to NODE, or to the most suitable voter."),
         "cluster": ("admin.members", "Show or upgrade the cluster's format versions."),

@@ -11,6 +11,7 @@ discovery        finds all members, starting from the configured nodes
 health, doctor   the checks behind `vaultdb health` and `vaultdb doctor`
 joining          adds a new node with `node --join`
 expansion        adds configured nodes that have no data yet
+switchover       moves the votes to other members
 processes, systemd_units, logfiles, tables
                  find the nodes' processes, units and logs, and print tables
 """

@@ -1,6 +1,8 @@
 """Adds configured nodes that have no data yet to an existing cluster.
 
-Such a node starts and waits to be added. It becomes a learner, receives all data, and is then promoted to a voter.
+Such a node starts and waits to be added. It becomes a learner, receives all data, and is then promoted to a voter,
+unless it is configured as a learner.
+
 Every step first checks the current state, so an interrupted expansion can simply be repeated. Until the promotion, a
 marker file in the node's data directory distinguishes it from learners that are meant to stay learners.
 """
@@ -72,16 +74,17 @@ class ClusterExpansion:
         waiting = {node.node.id for node in observed.nodes if node.is_waiting_to_join}
         for node in self._nodes.values():
             member = members.get(node.id)
+            stays_learner = node.id in node.config.learners
             if member is None and node.id in waiting:
                 self._learners.add(node.id)
                 with contextlib.suppress(OSError):  # it may run on another machine
                     _marker_path(node).touch()
-                message = (
-                    f"{node.name} has no data: it is joining the cluster, and will become a voter once it has caught up"
-                )
+                outlook = " as a learner" if stays_learner else ", and will become a voter once it has caught up"
+                message = f"{node.name} has no data: it is joining the cluster{outlook}"
                 self._submit({"change": "add", **asdict(node.me)}, node, message)
                 return
-            if node.id in self._learners and (member is None or member["role"] != "learner"):
+            is_done = member is None or member["role"] != "learner" or (stays_learner and member["caught_up"])
+            if node.id in self._learners and is_done:
                 self._learners.remove(node.id)
                 with contextlib.suppress(OSError):
                     _marker_path(node).unlink(missing_ok=True)
@@ -142,7 +145,7 @@ def _check_token(members: list[view.ProbedNode]) -> None:
 
 
 def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Callable[[str], None]) -> None:
-    """Add the running, waiting node `name` to the cluster, and return once it has caught up and is a voter.
+    """Add the running, waiting node `name` to the cluster, and return once it has caught up and has its role.
 
     Raises Unavailable if it is not waiting to join, or makes no progress for STALLED_MS. A token that is refused causes
     an error at once.

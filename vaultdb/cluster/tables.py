@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from vaultdb import limits
-from vaultdb.cluster.view import ClusterView
+from vaultdb.cluster.view import ClusterView, member_role
 from vaultdb.config import Config
 from vaultdb.health.findings import duration
 from vaultdb.net import hosts
@@ -19,7 +19,7 @@ from vaultdb.net import hosts
 _ROLE_STYLES = {"leader": "bold green", "follower": "green", "down": "red", "failed": "bold red"}
 _WHOLE_URL = len("http://127.0.0.1:11000")
 _LIMIT_UNITS = {"reads": "reads/s", "writes": "writes/s", "written_bytes": "written B/s", "connections": "connections"}
-_MEMBER_STYLES = {"voter": "green", "learner": "cyan"}
+_MEMBER_STYLES = {"voter": "green", "learner": "cyan", "spare": "cyan"}
 
 
 def endpoints(config: Config) -> Table:
@@ -79,12 +79,18 @@ def members(document: dict[str, Any]) -> Table:
         table.add_column(heading, justify="right" if heading == "id" else "left", overflow="fold")
     for heading in ("match", "state", "caught up"):
         table.add_column(heading, justify="right", no_wrap=True)
+    used = [name for name in ("site", "leader_priority") if any(row.get(name) for row in document["members"])]
+    for name in used:
+        table.add_column(name.removeprefix("leader_"), overflow="fold")
+    table.collapse_padding = bool(used)
     for row in document["members"]:
         leads = row["id"] == document["leader"]
-        role = "[bold green]leader[/]" if leads else f"[{_MEMBER_STYLES.get(row['role'], 'yellow')}]{row['role']}[/]"
+        kind = member_role(row)
+        role = "[bold green]leader[/]" if leads else f"[{_MEMBER_STYLES.get(kind, 'yellow')}]{kind}[/]"
         cells = [_yes_or_no(row["connected"]), _cell(row["match_index"]), _cell(row["state"])]
         http = Text(hosts.with_port(row["host"], row["http_port"]) if row["host"] else "-")
-        table.add_row(str(row["id"]), _cell(row["name"]), http, role, *cells, _yes_or_no(row["caught_up"]))
+        cells += [_yes_or_no(row["caught_up"]), *(_cell(row[name]) for name in used)]
+        table.add_row(str(row["id"]), _cell(row["name"]), http, role, *cells)
     return table
 
 

@@ -23,6 +23,7 @@ from vaultdb.config.sections import (
     LogSettings,
     MonitorSettings,
     NodeAddress,
+    NodePlacement,
     RaftSettings,
     SecuritySettings,
     SnapshotSettings,
@@ -71,6 +72,13 @@ class Config:
     """
     security: SecuritySettings = field(default_factory=SecuritySettings)
     backup: BackupSettings = field(default_factory=BackupSettings)
+    placement: dict[str, NodePlacement] = field(default_factory=dict)
+    """The remaining fields of the [[node]] tables that have any, by node name."""
+
+    @property
+    def learners(self) -> frozenset[int]:
+        """The ids of the nodes that begin without a vote."""
+        return frozenset(node.id for node in self.nodes if self.placement.get(node.name, NodePlacement()).learner)
 
     def node(self, node_id: int, *, joins: bool = False) -> NodeConfig:
         """Return the configuration as the node `node_id` sees it. Raises ConfigInvalid if there is no such node."""

@@ -17,7 +17,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from vaultdb import limits
 from vaultdb.config.configuration import Config
-from vaultdb.config.sections import NodeAddress
+from vaultdb.config.sections import NodeAddress, NodePlacement
 from vaultdb.errors import ConfigInvalid
 
 ENVIRONMENT_PREFIX = "VAULTDB_"
@@ -83,7 +83,10 @@ def load(
         faults.append("nodes: unknown field; define members in [[node]] tables")
     if "listen" in tree:
         faults.append("listen: not allowed at the top level; set it in a [[node]] table")
+    if "placement" in tree:
+        faults.append("placement: unknown field")
     tree["nodes"] = tree.pop("node", [])
+    tree["placement"] = _placement_of(tree["nodes"])
     tree["listen"] = _listen_of(tree["nodes"])
     if nodes_max is not None and isinstance(tree["nodes"], list):
         if not 1 <= nodes_max <= len(tree["nodes"]):
@@ -109,6 +112,8 @@ def load(
         faults += [_format_error(fault["loc"], fault["msg"], fault["input"], origins) for fault in error.errors()]
         raise ConfigInvalid(source, faults) from error
     faults += _check_across_sections(config)
+    if len(config.learners) == len(config.nodes):
+        faults.append("node: all nodes are learners; at least one must be a voter")
     if faults:
         raise ConfigInvalid(source, faults)
     return config
@@ -176,6 +181,16 @@ def _listen_of(nodes: object) -> dict[str, object]:
     return {str(table.get("name")): table.pop("listen") for table in tables if "listen" in table}
 
 
+def _placement_of(nodes: object) -> dict[str, object]:
+    """Remove the fields of NodePlacement from the [[node]] tables, and return them by node name."""
+    names = [field.name for field in dataclasses.fields(NodePlacement)]
+    found: dict[str, object] = {}
+    for table in nodes if isinstance(nodes, list) else ():
+        if isinstance(table, dict) and (fields := {name: table.pop(name) for name in names if name in table}):
+            found[str(table.get("name"))] = {"learner": fields.get("spare") is True} | fields
+    return found
+
+
 def _text_of(path: Path) -> str:
     """Read the file as UTF-8, accepting any line endings and a byte order mark.
 
@@ -240,7 +255,7 @@ def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> 
     """
     if origin.startswith("--set") and "=" not in origin:
         return [f"{origin}: must have the form section.field=value"]
-    if names[0] in ("node", "nodes", "listen"):
+    if names[0] in ("node", "nodes", "listen", "placement"):
         return [f"{origin}: members can be set only in the configuration file"]
     if names[0] == "monitor" and names[1:2] in (["webhook"], ["mail"], ["heartbeat"]):
         return [f"{origin.partition('=')[0]}: alert receivers can be set only in the configuration file"]
@@ -294,7 +309,7 @@ def _format_error(where: tuple[int | str, ...], message: str, value: object, ori
     is_hidden = isinstance(value, dict | list | tuple) or where[-1:] == ("url",)  # a URL may contain a secret
     shown = "" if is_hidden else f" (value {value!r})"
     origin = f", from {origins[dotted]}" if dotted in origins else ""
-    named = f"node{dotted.removeprefix('nodes')}" if where[:1] == ("nodes",) else dotted
+    named = re.sub(r"^(nodes|placement)\b", "node", dotted)
     return f"{named}: {message[0].lower()}{message[1:]}{shown}{origin}"
 
 

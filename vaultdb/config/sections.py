@@ -60,15 +60,39 @@ class NodeAddress:
 
 
 @dataclass(frozen=True, config=STRICT)
+class NodePlacement:
+    """The fields of a [[node]] table that concern voting and leadership."""
+
+    learner: bool = False
+    """Whether the node begins without a vote. Once it is a member, the replicated membership decides."""
+    spare: bool = False
+    """Whether the node is a learner that may replace an unreachable voter automatically."""
+    site: Name | None = None
+    """The name of the node's data centre or zone."""
+    leader_priority: Annotated[int, Field(ge=0, le=1_000)] = 0
+    """Leadership returns to the healthy voter with the highest priority."""
+
+    @model_validator(mode="after")
+    def _spare_is_learner(self) -> Self:
+        return without_faults(self, ["a spare cannot have learner = false"] if self.spare and not self.learner else [])
+
+
+@dataclass(frozen=True, config=STRICT)
 class ClusterSettings:
     name: Name = "local"
     """The cluster's name. Nodes with different cluster names never communicate or open each other's data."""
     founding_timeout_ms: Ms = 10_000
     """How long new nodes wait for all the others before forming a cluster. After that, a majority is enough."""
     self_healing: bool = True
-    """Whether an unhealthy leader transfers leadership, and whether the launcher restarts nodes that were killed."""
+    """Whether leadership moves by itself, spares replace voters, and the launcher restarts nodes that were killed."""
     auto_rebuild: bool = False
     """Whether a node whose data is damaged or lost is rebuilt automatically (maintenance/auto_rebuild.py)."""
+    replace_after_ms: LongMs = 60_000
+    """How long a voter must be unreachable before a spare replaces it."""
+    stable_ms: Ms = 10_000
+    """How long a node must have been healthy before it replaces a voter, or leads because of its priority."""
+    priority_pause_ms: LongMs = 600_000
+    """How long `leader_priority` is suspended after a manual leadership transfer."""
 
 
 @dataclass(frozen=True, config=STRICT)

@@ -17,9 +17,11 @@ from vaultdb.consensus.interfaces import DriverInterfaces
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.administration import AdminRequests
 from vaultdb.consensus.members.admission import Admission
+from vaultdb.consensus.members.autopilot import Autopilot
 from vaultdb.consensus.members.data_loss import DataLossDetector
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.members.key_exchange import KeyExchange
+from vaultdb.consensus.members.placement import PlacementReports
 from vaultdb.consensus.members.reconciler import RosterReconciler
 from vaultdb.consensus.members.tracker import MembershipTracker
 from vaultdb.consensus.peers import roster as rosters
@@ -87,6 +89,7 @@ class Components:
             self_healing=node.config.cluster.self_healing,
             before_transfer=self.proposer.append_collection,
         )
+        self.autopilot = Autopilot(node.config.cluster, raft, self.handover, self.fitness, self.disk_space)
 
     def _init_membership(self, node: NodeConfig, interfaces: DriverInterfaces, ids: RandomIds) -> None:
         """Create the components that track the members and their addresses, and decide which senders to trust."""
@@ -101,7 +104,10 @@ class Components:
         """The time at which each disconnected peer lost its connection."""
         self.reachability = Reachability(self.addresses, peers)
         self.keys = KeyExchange(node.id, peers, interfaces.keys)
-        self.reconciler = RosterReconciler(node, raft, self.admission, self.reachability, self.keys, ids.new_cluster_id)
+        self.placements = PlacementReports(node, raft, peers)
+        self.reconciler = RosterReconciler(
+            node, raft, self.admission, self.reachability, self.keys, self.placements, ids.new_cluster_id
+        )
 
     def _init_disk(self, node: NodeConfig, interfaces: DriverInterfaces) -> None:
         """Create the components that monitor the disk, cut the log and feed storage."""
@@ -164,7 +170,7 @@ class Components:
     def members_document(self) -> dict[str, Any]:
         read_leases = self._has_leases and self.admission.in_use.peers >= PEERS_WITH_READ_LEASES
         members = self.members.document(self.disk_space.full)
-        return members | {"read_leases": read_leases}
+        return members | {"read_leases": read_leases} | self.autopilot.status(self.time.now_ns)
 
     def _behind_reason(self) -> str | None:
         return self.disk_space.behind_reason if self.disk_space.is_behind else None

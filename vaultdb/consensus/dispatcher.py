@@ -11,6 +11,7 @@ from vaultdb.consensus.fitness import REPORT
 from vaultdb.consensus.housekeeping import Housekeeping
 from vaultdb.consensus.log.writer import NO_READY, LogWrite
 from vaultdb.consensus.members.admission import MEMBER, ExclusionReason
+from vaultdb.consensus.members.placement import PLACEMENT
 from vaultdb.consensus.members.upgrade import version_announcement
 from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.format import (
@@ -116,6 +117,8 @@ class Dispatcher:
     def _on_admin_request(self, sender: Sender, request: Admin, now_ns: int) -> None:
         if request.operation == REPORT:
             self._parts.fitness.on_report(sender.src, request.argument, now_ns)
+        elif request.operation == PLACEMENT:
+            self._parts.placements.on_report(sender.src, request.argument)
         else:
             self._parts.administration.on_request(sender.src, request, now_ns)
             self._housekeeping.run_soon()

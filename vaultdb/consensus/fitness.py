@@ -114,6 +114,11 @@ class LeaderFitness:
         report = self._report(peer, now_ns)
         return report is not None and report.is_unfit
 
+    def is_fit(self, peer: NodeId, now_ns: int) -> bool:
+        """Return whether `peer` has recently reported nothing that would make it give up leadership."""
+        report = self._report(peer, now_ns)
+        return report is not None and not (report.is_unfit or report.is_slow)
+
     def _report(self, peer: NodeId, now_ns: int) -> FitnessReport | None:
         report = self._reports.get(peer)
         return None if report is None or now_ns - report.received_ns > _VALID_NS else report

@@ -1,11 +1,11 @@
-"""Hands over leadership when this node is stopping, when its disk is slow, stalled or full, or when it is unfit
-(fitness.py).
+"""Hands over leadership when this node is stopping, when its disk is slow, stalled or full, when it is unfit
+(fitness.py), or when another voter has a higher priority.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from vaultdb.consensus.disk_space import DiskSpaceMonitor
 from vaultdb.consensus.disk_speed import SLOW_MS, DiskSpeedMonitor
@@ -32,7 +32,7 @@ SPEEDUP_MIN = 3
 """A successor's disk must be faster by this factor, so that leadership does not move if all disks are slow."""
 PAUSE_NS = 30 * NS_PER_S
 HOURLY_MAX = 6
-"""The most handovers per hour that a working leader makes because of a slow disk, packet loss or frequent restarts.
+"""The most handovers per hour that a working leader makes because of priorities, a slow disk, packet loss or restarts.
 Such handovers are also at least PAUSE_NS apart.
 """
 _HOUR_NS = 3_600 * NS_PER_S
@@ -71,6 +71,8 @@ class HandoverPolicy:
         self._next_ns = self._next_full_ns = 0
         self._stop_by_ns: int | None = None
         self._refusal = ""
+        self.priorities: dict[NodeId, int] = {}
+        """The members' leader priorities, unless they are suspended."""
         self._logger = logger("consensus")
 
     def update(self, now_ns: int) -> None:
@@ -97,6 +99,13 @@ class HandoverPolicy:
                     return
             if unfitness is not None:
                 self._transfer_to_better(now_ns, unfitness.reason, lambda peer: self._fitness.is_fitter(peer, now_ns))
+
+    def yield_to_priority(self, now_ns: int, healthy: Collection[NodeId]) -> None:
+        """Hand over leadership if one of the `healthy` peers is a voter with a higher priority than this node."""
+        own = self.priorities.get(self._raft.id, 0)
+        preferred = [peer for peer in healthy if self.priorities.get(peer, 0) > own]
+        if preferred and self._may_transfer_voluntarily(now_ns):
+            self._transfer_to_better(now_ns, "another voter has a higher priority", preferred.__contains__)
 
     def disk_full(self, now_ns: int) -> None:
         """Hand over leadership to an up-to-date voter that has disk space, if there is one.
@@ -154,8 +163,8 @@ class HandoverPolicy:
     def _successor(self, now_ns: int, is_suitable: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
         """Choose the next leader among the connected voters that have disk space and satisfy `is_suitable`.
 
-        Voters with a fast disk are preferred, and among them the one with the longest log. Return NOBODY if no voter
-        qualifies.
+        Voters with a fast disk are preferred, then those with the highest priority, and then the one with the longest
+        log. Return NOBODY if no voter qualifies.
         """
         eligible = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
         candidates = []
@@ -168,8 +177,8 @@ class HandoverPolicy:
             ):
                 latency_ms = self._append_latencies.typical_ms(peer, now_ns)
                 is_fast = latency_ms is None or latency_ms < SLOW_MS
-                candidates.append((is_fast, progress.match_index, -peer))
-        return -max(candidates)[2] if candidates else NOBODY
+                candidates.append((is_fast, self.priorities.get(peer, 0), progress.match_index, -peer))
+        return -max(candidates)[-1] if candidates else NOBODY
 
     def _try_transfer(self, now_ns: int, why: str, target: NodeId) -> bool:
         """Start a handover to `target`, or to any voter if it is NOBODY. Return whether this call started one.

@@ -94,6 +94,7 @@ class Housekeeping:
         parts.admission.update(now_ns)
         parts.data_loss.check()
         parts.keys.reload()
+        parts.placements.report(now_ns, parts.members.roster)
 
     def _change_membership(self, now_ns: int, *, leads_quorum: bool) -> None:
         parts, raft, roster = self._parts, self._parts.raft, self._parts.members.roster
@@ -105,6 +106,7 @@ class Housekeeping:
             availability = parts.availability
             view = LeadershipView(roster, leads, availability.reaches_leader, availability.unavailable_reason)
             parts.administration.update(now_ns, view)
+        parts.autopilot.update(now_ns, roster, leads=leads)
 
     def _write_notes(self) -> None:
         self._parts.writer.submit(LogWrite(NO_READY, None, [], notes=self._parts.durable_positions.notes()))
@@ -134,6 +136,7 @@ class Housekeeping:
             return
         parts.disconnected_ns[peer] = parts.time.now_ns
         parts.disk_space.disconnected(peer)
+        parts.autopilot.disconnected(peer)
         if peer == parts.raft.leader:
             parts.raft.leader_unreachable()
         else:

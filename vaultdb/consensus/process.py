@@ -22,6 +22,7 @@ from vaultdb.consensus.log.scrub import LogScrub
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.log.writer import LogWriter
 from vaultdb.consensus.members import bootstrap
+from vaultdb.consensus.members.founding import founding_membership
 from vaultdb.consensus.members.new_log import begin_log
 from vaultdb.consensus.peers.bus import PeerBus
 from vaultdb.consensus.peers.keys import PeerKeys, load_peer_keys
@@ -295,7 +296,9 @@ class LocalApi:
 
 def first_membership(node: NodeConfig) -> Membership:
     """Return the first membership of a new log: the configured nodes, or NOBODY_YET for a node that joins."""
-    return NOBODY_YET if node.joins else Membership(tuple(sorted(member.id for member in node.config.nodes)))
+    return (
+        NOBODY_YET if node.joins else founding_membership([one.id for one in node.config.nodes], node.config.learners)
+    )
 
 
 def raft_config(node: NodeConfig) -> RaftConfig:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from vaultdb.health.findings import SEVERITIES, Finding, Severity
 from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
-from vaultdb.health.rules import archive, availability, machines, members
+from vaultdb.health.rules import archive, availability, machines, members, standby
 
 _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = (
     *availability.RULES,
@@ -58,6 +58,7 @@ def evaluate(cluster: ClusterObservation) -> list[Finding]:
     """
     found = [finding for rule in _CLUSTER_RULES for finding in rule(cluster)]
     found += [finding for node in cluster.nodes for rule in _NODE_RULES for finding in rule(cluster, node)]
+    found += [finding for rule in standby.RULES for finding in rule(cluster)]  # after the advice to restart the node
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))
 
 

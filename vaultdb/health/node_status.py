@@ -48,6 +48,8 @@ class MemberInfo:
 
     address: NodeAddress
     role: str
+    is_spare: bool = False
+    site: str | None = None
 
     @property
     def votes(self) -> bool:
@@ -85,7 +87,7 @@ class NodeStatus:
         self.holds_lease = None if consensus.read_lease is None else consensus.read_lease.held
         self.lease_waits_total = _count(consensus.counters.get("lease_waits_total"))
 
-        members = consensus.membership or Members.from_json({})
+        self.members = members = consensus.membership or Members.from_json({})
         self.membership = _membership_of(members)
         """None if any member lacks a valid address. The next three attributes are available in that case too."""
         self.membership_index, self.cluster_id = members.index or 0, members.cluster_id or None
@@ -200,7 +202,12 @@ def _membership_of(members: Members) -> MembershipInfo | None:
         return None
     try:
         found = [
-            MemberInfo(node_address({name: getattr(one, name) for name in _ADDRESS_FIELDS}, "a member"), one.role)
+            MemberInfo(
+                node_address({name: getattr(one, name) for name in _ADDRESS_FIELDS}, "a member"),
+                one.role,
+                one.spare,
+                one.site,
+            )
             for one in members.members
         ]
     except ConfigInvalid:

@@ -122,7 +122,7 @@ class LoopStatus(_Part):
 class Member(_Part):
     """A member of the cluster. Its name and addresses are null while the cluster is being formed."""
 
-    OPTIONAL = ("disk_full",)
+    OPTIONAL = ("disk_full", "site", "leader_priority", "spare", "spare_override")
 
     id: Count = _field("The member's id.", ...)
     name: str | None = _field("The member's name.")
@@ -138,12 +138,16 @@ class Member(_Part):
     state: str | None = _field("The state of the leader's replication to the member.")
     caught_up: StrictBool | None = _field("Whether the member is ready for promotion. Only the leader reports this.")
     disk_full: StrictBool = _field("Whether the member has reported that its disk is full.", False)
+    site: str | None = _field("The member's site, if it has one.")
+    leader_priority: Count = _field("Leadership returns to the healthy voter with the highest priority.", 0)
+    spare: StrictBool = _field("Whether the member is a learner that may replace an unreachable voter.", False)
+    spare_override: StrictBool | None = _field("The value that overrides `spare` in its configuration, if any.")
 
 
 class Members(_Part):
     """The cluster's members, according to one node's log."""
 
-    OPTIONAL = ("read_leases",)
+    OPTIONAL = ("read_leases", "replaceable", "priority_paused_ms")
 
     cluster_id: str = _field("The cluster's id, which changes with each restore or recovery.", "")
     leader: Count | None = _field("The leader's id, or null if no leader is known.")
@@ -153,6 +157,8 @@ class Members(_Part):
     joint: StrictBool = _field("Whether a change of voters is in progress.", False)
     members: tuple[Member, ...] = _field("The voters and learners.", ())
     read_leases: StrictBool = _field("Whether followers can serve linearizable reads without the leader.", False)
+    replaceable: tuple[Count, ...] = _field("On the leader, the unreachable voters that a spare can replace.", ())
+    priority_paused_ms: Count = _field("How much longer a manual transfer suspends the leader priorities.", 0)
 
 
 class ReadLease(_Part):

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from vaultdb.health.findings import SEVERITIES, Finding, duration
-from vaultdb.health.rules import availability, machines, members
+from vaultdb.health.rules import availability, machines, members, standby
 
 _REPORT_DELAY_MS = {
     availability.NO_LEADER: 2_000,
@@ -19,6 +19,8 @@ _REPORT_DELAY_MS = {
     members.UNREACHED: 5_000,
     members.NOT_SERVING: 5_000,
     members.BEHIND: 5_000,
+    standby.NO_SPARE: 60_000,
+    standby.SPARE_DOWN: 60_000,
 }
 """How long a problem must last before it is reported, by its code. Without this delay, every election, restart or slow
 reply would be reported.
@@ -47,7 +49,8 @@ _MEMBER_STATES = (
 """The codes of the problems that a member can have, grouped and ordered from the worst to the mildest. The health rules
 report only the worst one that applies.
 """
-_NEED_LEADER = {availability.QUORUM_AT_RISK, members.NOT_SERVING, members.BEHIND, machines.SLOW_WRITES}
+_STANDBY = {standby.NO_SPARE, standby.SPARE_DOWN}
+_NEED_LEADER = {availability.QUORUM_AT_RISK, members.NOT_SERVING, members.BEHIND, machines.SLOW_WRITES, *_STANDBY}
 _SUPERSEDES = {
     availability.NO_QUORUM: {availability.NO_LEADER, *_NEED_LEADER},
     availability.NO_LEADER: _NEED_LEADER,
@@ -181,5 +184,7 @@ def _is_masked(finding: Finding, found: Collection[Finding], unresponsive: Colle
     if any(one.code == availability.NO_TOKEN or _supersedes(one, finding) for one in found):
         return True
     if finding.code in _MEMBER_STATES[0] | _MEMBER_STATES[1]:  # these findings are about the missing status itself
+        return False
+    if finding.code in _STANDBY:  # these come from the leader's status
         return False
     return any(name in unresponsive for name in (finding.node, *finding.witnesses))

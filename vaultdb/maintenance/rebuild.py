@@ -161,11 +161,20 @@ class Rebuild:
             self._notify(f"Resuming the interrupted rebuild of {self._name}.")
             if row is not None and not plan.moved:
                 self._prepare_removal(document, row, force=force)
+                # A spare may have replaced the node meanwhile.
+                plan = replace(plan, votes=row["role"] in _VOTING_ROLES, spare=row.get("spare_override"))
+                self._plan_file.write(plan)
             return plan
         if row is None:
             raise Unavailable(f"{self._name} is not a member of the cluster; add it with `vaultdb node --join`")
         self._prepare_removal(document, row, force=force)
-        plan = RebuildPlan(_address(row), self._unused_aside_name(), row["role"] in _VOTING_ROLES, row["incarnation"])
+        plan = RebuildPlan(
+            _address(row),
+            self._unused_aside_name(),
+            row["role"] in _VOTING_ROLES,
+            row["incarnation"],
+            spare=row.get("spare_override"),
+        )
         self._plan_file.write(plan)
         reach("rebuild.planned")
         return plan
@@ -241,6 +250,8 @@ class Rebuild:
         row = find_member(document, self._name)
         if row is not None:
             self._check(document, row, force=True)
+            if plan.votes != (row["role"] in _VOTING_ROLES):
+                raise Unavailable(f"the role of {self._name} has just changed; run the same command again")
             self._cluster.change({"change": "remove", "id": row["id"]})
             reach("rebuild.removed")
             self._notify(f"Temporarily removed {self._name} from the cluster.")
@@ -290,6 +301,8 @@ class Rebuild:
                 from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
 
                 change["public_key"] = credentials.public_key_of(self._config, self._name)
+            if plan.spare is not None:
+                change["spare"] = plan.spare
             if not listed:
                 del change["id"]  # the cluster assigns a new id
             document = self._cluster.change(change)

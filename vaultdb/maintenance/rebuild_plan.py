@@ -28,6 +28,8 @@ class RebuildPlan:
     """The id of the damaged log, as shown in /cluster/members."""
     moved: bool = False
     """True once the damaged data is in `aside`. Anything in the data directory is new from then on."""
+    spare: bool | None = None
+    """Whether the node was a spare, if the membership overrode its configuration."""
 
 
 class RebuildPlanFile:
@@ -44,7 +46,9 @@ class RebuildPlanFile:
             me = configuration.node_address(fields["me"], str(self.path))
             if not re.fullmatch(rf"{me.name}\.damaged-\d+", fields["aside"]):
                 raise ValueError(f"invalid directory name {fields['aside']!r}")
-            return RebuildPlan(me, fields["aside"], fields["votes"], fields["incarnation"], fields["moved"])
+            return RebuildPlan(
+                me, fields["aside"], fields["votes"], fields["incarnation"], fields["moved"], fields.get("spare")
+            )
         except FileNotFoundError:
             return None
         except OSError as error:

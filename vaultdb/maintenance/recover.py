@@ -16,7 +16,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from vaultdb import config as configuration
@@ -162,7 +162,7 @@ def _build_data_dir(
     )
     restore.check_free_space([config.data_path], manifest.total_bytes)
     verify.read_all(state, manifest)
-    alone = configuration.with_nodes(config, (node.me,), _SOURCE)
+    alone = configuration.with_nodes(replace(config, placement={}), (node.me,), _SOURCE)  # It must vote.
     with progress.display("recover", manifest.total_bytes) as advance:
         cluster_id, notice = restore.make_nodes(
             alone, [work / node.name], [node], state, manifest, bump, advance, keep_tokens=options.keep_tokens

@@ -140,7 +140,7 @@ def make_nodes(
 ) -> NewCluster:
     """Durably create the data directories of `nodes` at `places`, for a new cluster.
 
-    All nodes of `config` are its voters. Raises CorruptData, IoFailed or OSError, and may leave partial data behind.
+    All nodes of `config` are its members. Raises CorruptData, IoFailed or OSError, and may leave partial data behind.
     """
     machines = {"" if hosts.is_loopback(address.host) else address.host for address in config.nodes}
     if len(nodes) == len(config.nodes) and len(machines) == 1:
@@ -152,7 +152,16 @@ def make_nodes(
     for node, database in zip(nodes, databases, strict=True):
         in_use, notice = _bump_revision(database, config, manifest, revisions_bump, keep_tokens=keep_tokens)
         log_dir = database.parent / node.log_dir.name
-        create_log(log_dir, config.cluster.name, node.id, config.nodes, cluster_id, manifest.index, in_use)
+        create_log(
+            log_dir,
+            config.cluster.name,
+            node.id,
+            config.nodes,
+            cluster_id,
+            manifest.index,
+            in_use,
+            learners=config.learners,
+        )
         note = restore_note.render_note(manifest.created, manifest.revision)
         checkpoint.write_durably(database.parent / restore_note.NOTE_NAME, note)
         copy_owner(database.parent, config.data_path)
@@ -165,7 +174,9 @@ def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int, *, k
     """Derive the restored cluster's id, 32 hexadecimal digits, from the backup and the configuration."""
     nodes = sorted((address.id, address.name) for address in config.nodes)  # addresses may differ between machines
     state = manifest.document() | {"files": []}  # two replays of an archive give the same state in different files
-    inputs = json.dumps([state, revisions_bump, config.cluster.name, nodes, keep_tokens], sort_keys=True)
+    inputs = json.dumps(
+        [state, revisions_bump, config.cluster.name, nodes, keep_tokens, *sorted(config.learners)], sort_keys=True
+    )
     return hashlib.blake2b(inputs.encode(), digest_size=16).hexdigest()
 
 

@@ -37,6 +37,8 @@ class Desk:
     def __init__(self, client: Client[str], operator: Client[str]) -> None:
         """The programs use `client`. `operator` has the root token and a long timeout."""
         self.records = Records()
+        self.outages: list[str] = []
+        """The errors that the programs have survived."""
         self._client, self._operator = client, operator
         self._recording = threading.Lock()
         self._writing = {name: threading.Lock() for name in ("first writer", "second writer")}
@@ -68,8 +70,10 @@ class Desk:
     def _repeat(self, name: str, program: Callable[[str], None]) -> None:
         try:
             while not self._stopping.wait(_PAUSE_S):
-                with contextlib.suppress(*_OUTAGE_ERRORS):
+                try:
                     program(name)
+                except _OUTAGE_ERRORS as error:
+                    self.outages.append(f"{name}: {error!r}")
         except Exception as error:  # noqa: BLE001 - `wait_for_progress` raises it
             self._errors.append(error)
 

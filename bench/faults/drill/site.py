@@ -46,8 +46,8 @@ class Site(StandaloneCluster):
     all nodes share an adjustable wall clock.
     """
 
-    def __init__(self) -> None:
-        super().__init__(LEARNER + 1, founders=len(VOTERS), settings=_SETTINGS, is_secure=True)
+    def __init__(self, nodes: int = LEARNER + 1, founders: int = len(VOTERS)) -> None:
+        super().__init__(nodes, founders=founders, settings=_SETTINGS, is_secure=True)
         self.archive = str(self.directory / "archive")
         self._settings += ["--set", f"backup.archive={self.archive}"]
         self.clock = wall_clock.WallClock(self.directory / "clock", wall_clock.library(self.directory))
@@ -55,7 +55,7 @@ class Site(StandaloneCluster):
         self.admin = ClusterAdmin(addresses, timeout_s=60, trust=self.trust, token=self.token)
         self.timeline = ""
         """The timeline of the cluster that has the real data."""
-        self._archiver: subprocess.Popen[bytes] | None = None
+        self._archivers: dict[int, subprocess.Popen[bytes]] = {}
 
     def data_of(self, node: int) -> Path:
         return self.directory / f"host{node}" / f"node{node}"
@@ -165,17 +165,22 @@ class Site(StandaloneCluster):
     def start_archiver(self, host: int, token: str = "archiver") -> str:
         """Start the archiver of a new cluster, and return the name of its timeline once that has a base backup."""
         before = self._timeline_ends().keys()
-        with open(self.directory / "archiver.err", "ab") as output:
-            command = self.command("archive", "run", "--set", f"backup.scratch_dir={self.directory / 'scratch'}")
-            self._archiver = subprocess.Popen(command, stdout=output, stderr=output, env=self._environment(host, token))
+        self.run_archiver(host, token)
         wait_until(lambda: self._timeline_ends().keys() - before, "a new timeline", poll_ms=_POLL_MS)
         return max(self._timeline_ends().keys() - before)
 
-    def kill_archiver(self) -> None:
-        if self._archiver is not None:
-            self._archiver.kill()
-            self._archiver.wait(_COMMAND_TIMEOUT_S)
-            self._archiver = None
+    def run_archiver(self, host: int, token: str = "archiver") -> None:
+        with open(self.directory / "archiver.err", "ab") as output:
+            command = self.command("archive", "run", "--set", f"backup.scratch_dir={self.directory}/scratch{host}")
+            self._archivers[host] = subprocess.Popen(
+                command, stdout=output, stderr=output, env=self._environment(host, token)
+            )
+
+    def kill_archiver(self, *hosts: int) -> None:
+        """Kill the archivers on `hosts`, by default all."""
+        for archiver in map(self._archivers.pop, hosts or [*self._archivers]):
+            archiver.kill()
+            archiver.wait(_COMMAND_TIMEOUT_S)
 
     def wait_until_archived(self, revision: int) -> None:
         wait_until(lambda: self.archived() >= revision, f"revision {revision} is archived", poll_ms=_POLL_MS)

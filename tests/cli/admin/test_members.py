@@ -15,6 +15,7 @@ from tests.cluster.fake_cluster import FakeApi, FakeMembers, row
 from tests.processes import PATIENCE_S
 from vaultdb.cli import Setting, cli
 from vaultdb.client.admin import ClusterAdmin, address_of
+from vaultdb.cluster import switchover, view
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ChangeRefused, ConfigInvalid, NotFound, NotLeader, Unavailable, Unknown, VaultError
 
@@ -238,3 +239,29 @@ def test_conflicting_options(run: Run, command: str) -> None:
     refused = run(*command.split())
     assert refused.exit_code == 2
     assert "--join" in refused.stderr
+
+
+def test_a_switchover_is_checked_shown_and_confirmed(run: Run, members: FakeMembers, monkeypatch) -> None:
+    monkeypatch.setattr(switchover, "CATCH_UP_MS", 0)
+    members.rows[3]["site"] = "west"
+    members.rows.append(row(6, "reserve", 20_061, role="learner") | {"spare": True})
+    assert run("switchover").exit_code == 2
+    assert "the sites are west" in run("switchover", "--site", "east").stderr
+    assert "extra is unreachable" in run("switchover", "extra", "--yes").stderr
+    members.rows[3]["connected"] = True
+    assert "extra has not caught up" in run("switchover", "extra", "--yes").stderr
+    members.rows[3]["caught_up"] = True
+    asked = run("switchover", "extra")
+    assert "extra (west): learner -> voter\nreserve: spare -> learner\n" in asked.stdout
+    assert (asked.exit_code, "drops from 1 to 0" in asked.stderr, members.admin_requests) == (1, True, [])
+    members.failure_after = Unknown("the reply was lost")
+    assert (
+        "are now node2, extra, and the leader is node2" in run("switchover", "node2", "--site", "west", "--yes").stdout
+    )
+    assert "are already" in run("switchover", "node2", "extra").stdout
+    assert [one["change"] for one in members.admin_requests] == ["demote", "demote", "promote", "spare"]
+
+
+def test_a_learner_replaces_a_voter_which_then_becomes_a_spare(run: Run, members: FakeMembers) -> None:
+    assert run("promote", "extra", "--replace", "node2").exit_code == run("spare", "node2").exit_code == 0
+    assert [view.member_role(one) for one in members.rows] == ["voter", "voter", "spare", "voter"]

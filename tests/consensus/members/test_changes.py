@@ -36,7 +36,7 @@ def test_a_node_in_the_leaders_configuration_is_added_as_configured() -> None:
     listed = {node: RosterMember("other", "h7", 20_071, 20_072, 20_073)}
     with pytest.raises(ChangeRefused, match=f"the leader's configuration lists node {node} as 'other'"):
         changes.plan([{**ADD, "id": node}], MEMBERSHIP, ROSTER, listed)
-    as_listed = {name: value for name, value in listed[node]._asdict().items() if name not in ("log_id", "keys")}
+    as_listed = {name: getattr(listed[node], name) for name in RosterMember._fields[:5]}
     planned = changes.plan([{"change": "add", "id": node, **as_listed}], MEMBERSHIP, ROSTER, listed)
     assert planned.roster.members[node] == listed[node]
 

@@ -145,3 +145,14 @@ def test_a_node_that_rejects_the_key_may_have_a_cluster() -> None:
     three.rejected_by = set()
     three.on_frame(frame(2), 2)
     assert three.decide(2) == Membership((0, 1, 2))
+
+
+@pytest.mark.parametrize(
+    ("me", "others", "founds"), [(0, [3, 4], False), (3, [0, 1, 2, 4], False), (0, [1], True), (0, [1, 2], True)]
+)
+def test_learners_are_asked_but_never_help_to_found_a_cluster(me: int, others: list[int], founds: bool) -> None:
+    decision = FoundingDecision(me, {node: f"node{node}" for node in range(5)}, 0, PATIENCE_NS, {3, 4})
+    for node in others:
+        decision.on_frame(frame(node), 0)
+    assert decision.decide(1) is None
+    assert decision.decide(PATIENCE_NS) == (Membership((0, 1, 2), learners=(3, 4)) if founds else None)

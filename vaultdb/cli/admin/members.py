@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
+import math
 from typing import Any
 
 import click
 from rich.console import Console
 
-from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.console import DescribedGroup, warn
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.client.admin import Document
-from vaultdb.cluster import expansion, tables
+from vaultdb.cluster import expansion, switchover, tables, view
 from vaultdb.config import with_nodes
 from vaultdb.errors import Unavailable
+from vaultdb.health.findings import duration
 
 
 def find_member(document: Document, wanted: str) -> dict[str, Any]:
@@ -42,6 +44,12 @@ def members(options: ClusterOptions, as_json: bool, stale: bool) -> None:
     state = "joint, a change is in progress" if document["joint"] else "committed"
     state = state if document["committed"] else "not committed yet"
     click.echo(f"term {document['term']}; this membership (log index {document['index']}) is {state}")
+    _report_pause(document)
+
+
+def _report_pause(document: Document) -> None:
+    if paused_ms := document.get("priority_paused_ms"):
+        click.echo(f"Leader priorities are suspended for {duration(math.ceil(paused_ms / 1000))}.")
 
 
 @click.command()
@@ -60,12 +68,65 @@ def add(options: ClusterOptions, name: str) -> None:
 @click.command()
 @cluster_options
 @click.argument("name", metavar="NODE")
-def promote(options: ClusterOptions, name: str) -> None:
+@click.option("--replace", "old", metavar="VOTER", help="Make this voter a learner in the same step.")
+def promote(options: ClusterOptions, name: str, old: str | None) -> None:
     """Promote a caught-up learner to a voter."""
     _, admin = options.connect()
-    member = find_member(admin.members(), name)
-    admin.change({"change": "promote", "id": member["id"]})
+    document = admin.members()
+    member, demoted = find_member(document, name), [] if old is None else [find_member(document, old)]
+    admin.change({"change": "promote", "id": member["id"]}, *({"change": "demote", "id": one["id"]} for one in demoted))
     click.echo(f"{member['name']} is now a voter.")
+    for one in demoted:
+        click.echo(f"{one['name']} is now a learner.")
+
+
+@click.command()
+@cluster_options
+@click.argument("name", metavar="NODE")
+@click.option("--off", is_flag=True, help="Make it an ordinary learner again.")
+def spare(options: ClusterOptions, name: str, off: bool) -> None:
+    """Let a learner replace an unreachable voter automatically."""
+    _, admin = options.connect()
+    member = find_member(admin.members(), name)
+    admin.change({"change": "spare", "id": member["id"], "spare": not off})
+    click.echo(f"{member['name']} is now {'an ordinary learner' if off else 'a spare'}.")
+
+
+@click.command("switchover")
+@cluster_options
+@click.argument("names", metavar="[NODE]...", nargs=-1)
+@click.option("--site", "sites", metavar="SITE", multiple=True, help="Choose all members at this site; repeatable.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def switch_over(options: ClusterOptions, names: tuple[str, ...], sites: tuple[str, ...], yes: bool) -> None:
+    """Make exactly the given nodes the voters, without downtime.
+
+    All other members become learners, and none remains a spare. The cluster must have a quorum.
+    """
+    if not (names or sites):
+        raise click.UsageError("Specify the new voters, or their --site.")
+    _, admin = options.connect()
+    document = admin.members()
+    voters = {find_member(document, name)["id"] for name in names}
+    voters.update(*(switchover.nodes_at(document, site) for site in sites))
+    document = switchover.check(admin, voters)
+    if changes := switchover.changes_for(document, voters):
+        _show_plan(document, voters)
+        if not yes:
+            click.confirm("Switch over?", abort=True)
+        document = switchover.execute(admin, voters, changes)
+    chosen = {row["id"]: row["name"] for row in document["members"] if row["id"] in voters}
+    when = "now" if changes else "already"
+    click.echo(f"The voters are {when} {', '.join(chosen.values())}, and the leader is {chosen[document['leader']]}.")
+
+
+def _show_plan(document: Document, voters: set[int]) -> None:
+    for row in document["members"]:
+        before, after = view.member_role(row), "voter" if row["id"] in voters else "learner"
+        name = f"{row['name']} ({row['site']})" if row.get("site") else row["name"]
+        click.echo(f"{name}: remains a {after}" if before == after else f"{name}: {before} -> {after}")
+    count = sum(row["role"] != "learner" for row in document["members"])
+    if (tolerated := (len(voters) - 1) // 2) < (count - 1) // 2:
+        warn(f"the number of voters that may fail drops from {(count - 1) // 2} to {tolerated}.")
 
 
 @click.command()
@@ -88,6 +149,8 @@ def transfer(options: ClusterOptions, name: str | None) -> None:
     existing = admin.members()
     done = admin.transfer(None if name is None else find_member(existing, name)["id"])
     click.echo(f"{find_member(existing, str(done['leader']))['name']} is now the leader, in term {done['term']}.")
+    if any(row.get("leader_priority") for row in existing["members"]):
+        _report_pause(admin.members())
 
 
 @click.group("cluster", cls=DescribedGroup)
@@ -123,4 +186,4 @@ def upgrade(
     click.echo(f"Formats in use: {', '.join(f'{name} {version}' for name, version in in_use.items())}.")
 
 
-COMMANDS = (members, add, promote, remove, transfer, cluster_tools)
+COMMANDS = (members, add, promote, spare, switch_over, remove, transfer, cluster_tools)

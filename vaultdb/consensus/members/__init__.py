@@ -6,5 +6,6 @@ administration.py, changes.py          requests to list or change the members
 admission.py, durable_positions.py     which senders are trusted; detection of wiped or copied disks
 data_loss.py                           exits so that a node that has lost data is rebuilt
 reconciler.py, key_exchange.py         keeping the roster and its public keys up to date
+placement.py, autopilot.py             sites, spares and leader priorities, and what the leader does with them
 upgrade.py                             the format versions that each member supports
 """

@@ -3,7 +3,7 @@
     members_here   answered by this node
     members        answered by the leader
     change         made by the leader; answered once it is committed and the membership is not joint
-    transfer       made by the leader; answered once another node leads
+    transfer       made by the leader; answered once another node leads. It first suspends leader priorities
     versions       answered by this node: the formats in use, and the obstacles to newer ones (upgrade.py)
     upgrade        refused by this node, or made by the leader; answered like a change
 
@@ -70,6 +70,8 @@ class PendingAdminRequest:
     """The term in which the request was last given to a leader (possibly this node), or 0 if no leader has had it."""
     leader: NodeId = NOBODY
     resend_at_ns: int = 0
+    has_paused: bool = False
+    """Whether leader priorities have been suspended for this transfer."""
 
 
 class LeadershipView(NamedTuple):
@@ -239,7 +241,7 @@ class AdminRequests:
             elif request.operation in (CHANGE, UPGRADE):
                 self._change(request, view, now_ns)
             elif request.operation == TRANSFER:
-                self._transfer(request, now_ns)
+                self._transfer(request, view.roster, now_ns)
             else:
                 raise BadRequest(f"unknown membership operation {request.operation!r}")
         except Rejected as error:
@@ -279,10 +281,12 @@ class AdminRequests:
             raise _not_yet(upgrade_status)
         return PlannedChange([], roster._replace(versions=upgrade_status.newest))
 
-    def _transfer(self, request: PendingAdminRequest, now_ns: int) -> None:
+    def _transfer(self, request: PendingAdminRequest, roster: Roster, now_ns: int) -> None:
         raft, target = self._raft, request.argument
         if type(target) is not int:
             raise BadRequest("the target of a leadership transfer must be a node id")
+        if roster.has_priorities and not self._pause_priorities(request, roster):
+            return
         if target == self._id:
             self._complete(request, {"leader": self._id, "term": raft.term})
         elif request.term != raft.term or request.leader != self._id:
@@ -290,6 +294,18 @@ class AdminRequests:
             self._mark_sent(request, now_ns)
         elif raft.transferring == NOBODY:
             raise Unavailable(f"the leadership transfer timed out; node {self._id} is still the leader")
+
+    def _pause_priorities(self, request: PendingAdminRequest, roster: Roster) -> bool:
+        """Record in the log that the next leader must not hand leadership back. Return whether to go on."""
+        raft = self._raft
+        if not raft.is_membership_committed or raft.membership.is_joint:
+            return False
+        targets = [node for node in raft.membership.voters if node == self._id or raft.progress[node].is_alive]
+        if request.has_paused or raft.transferring != NOBODY or request.argument not in (NOBODY, *targets):
+            return True
+        raft.propose_membership([], context=render(roster._replace(priority_pause=raft.last_index + 1)))
+        request.has_paused = True
+        return False
 
     # Replies.
 

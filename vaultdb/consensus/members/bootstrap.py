@@ -63,7 +63,7 @@ class _Bootstrap:
         self._begun_ns = monotonic_ns()
         names = {address.id: address.name for address in node.config.nodes}
         timeout_ns = node.config.cluster.founding_timeout_ms * NS_PER_MS
-        self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns)
+        self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns, node.config.learners)
         me = Sender(node.config.cluster.name, "", node.id, log_id, secrets.randbits(62), 0, 0)
         self._peers.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in node.peers}, me)
         self._local: sockets.Socket | None = None

@@ -10,15 +10,24 @@ from pydantic import ValidationError
 
 from vaultdb.config import NodeAddress
 from vaultdb.consensus.peers.keys import is_key
-from vaultdb.consensus.peers.roster import Roster, RosterMember, member_of, pruned, with_keys_unretired, with_member
+from vaultdb.consensus.peers.roster import (
+    Roster,
+    RosterMember,
+    member_of,
+    pruned,
+    with_keys_unretired,
+    with_member,
+    with_spare,
+)
 from vaultdb.errors import BadRequest, ChangeNotYet, ChangeRefused, NotFound
 from vaultdb.net import hosts
 from vaultdb.raft.membership import Change, ChangeKind, Membership
 from vaultdb.raft.messages import NodeId
-from vaultdb.versions import PEERS_WITH_KEYS
+from vaultdb.versions import COMMANDS_WITH_PLACEMENT, PEERS_WITH_KEYS
 
 _KINDS = {"promote": ChangeKind.VOTER, "demote": ChangeKind.LEARNER, "remove": ChangeKind.REMOVE}
 _ADD = "add"
+_SPARE = "spare"
 _WILDCARDS = ("0.0.0.0", "0", "::")
 _ADDRESS_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
@@ -53,12 +62,15 @@ def plan(
         raise BadRequest("a membership request must contain a list of at least one change")
     roster = pruned(roster, membership)
     changes: list[Change] = []
+    marked: list[NodeId] = []
     for fields in argument:
         if not isinstance(fields, dict):
             raise BadRequest("each membership change must be a JSON object")
+        if _SPARE in fields or fields.get("change") == _SPARE:
+            _check_spare(fields.get(_SPARE, True), roster)
         if fields.get("change") == _ADD:
             node, member = _new_member(fields, membership, roster)
-            if node in listed and listed[node] != member._replace(keys=()):
+            if node in listed and listed[node] != member._replace(keys=(), spare_override=None):
                 where = hosts.with_port(listed[node].host, listed[node].http_port)
                 raise ChangeRefused(
                     f"the leader's configuration lists node {node} as {listed[node].name!r} at {where}; use that name"
@@ -66,9 +78,16 @@ def plan(
                 )
             roster = with_member(with_keys_unretired(roster, (*member.keys, *keys_of(member.name))), node, member)
             changes.append(Change(ChangeKind.LEARNER, node))
+        elif fields.get("change") == _SPARE:
+            node = _member_id(fields, membership, _SPARE)
+            if node not in membership.learners:
+                raise ChangeRefused(f"node {node} is a voter; only a learner can be a spare")
+            roster = with_spare(roster, node, is_spare=fields.get(_SPARE, True))
+            marked.append(node)
         else:
             changes.append(_change_of(fields, membership, roster))
-    nodes = [change.node for change in changes]
+            roster = with_spare(roster, changes[-1].node, is_spare=False)
+    nodes = [change.node for change in changes] + marked
     if len(set(nodes)) < len(nodes):
         raise BadRequest("the request changes the same member twice; specify each member only once")
     return PlannedChange(changes, roster)
@@ -91,7 +110,7 @@ def reuses_node_id(argument: Any, roster: Roster) -> bool:
 
 def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> tuple[NodeId, RosterMember]:
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
-    if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
+    if set(fields) - {"change", "id", "public_key", _SPARE} != set(_ADDRESS_FIELDS):
         taken = f"{', '.join(_ADDRESS_FIELDS)} (id and public_key are optional)"
         given = ", ".join(str(name) for name in fields if name != "change") or "none of them"
         raise BadRequest(f"adding a member requires the fields {taken}, but the request has {given}")
@@ -128,19 +147,33 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
             )
     if key is not None and roster.versions.peers >= PEERS_WITH_KEYS:
         member = member._replace(keys=(key,))
-    return node, member
+    return node, member._replace(spare_override=fields.get(_SPARE))
 
 
-def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
-    kind, node = _KINDS.get(str(fields.get("change"))), fields.get("id")
-    if kind is None:
-        raise BadRequest(f"unknown membership change {fields.get('change', '')!r}; use add, promote, demote or remove")
+def _check_spare(is_spare: Any, roster: Roster) -> None:
+    if type(is_spare) is not bool:
+        raise BadRequest('invalid membership change: "spare" must be true or false')
+    if roster.versions.commands < COMMANDS_WITH_PLACEMENT:
+        raise ChangeRefused("spares need a newer data format; run `vaultdb cluster upgrade` first")
+
+
+def _member_id(fields: Mapping[str, Any], membership: Membership, *other_fields: str) -> NodeId:
+    node = fields.get("id")
     if type(node) is not int:
         raise BadRequest('invalid membership change: "id" must be an integer')
-    if unknown := set(fields) - {"change", "id"}:
+    if unknown := set(fields) - {"change", "id", *other_fields}:
         raise BadRequest(f'invalid membership change: unexpected field "{min(map(str, unknown))}"')
     if node not in membership.nodes:
         raise NotFound(f"node {node} is not a member; the members are {', '.join(map(str, membership.nodes))}")
+    return node
+
+
+def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
+    if (kind := _KINDS.get(str(fields.get("change")))) is None:
+        raise BadRequest(
+            f"unknown membership change {fields.get('change', '')!r}; use add, promote, demote, spare or remove"
+        )
+    node = _member_id(fields, membership)
     member = roster.members.get(node)
     if kind is ChangeKind.VOTER:
         if node in membership.voters:
@@ -159,6 +192,11 @@ def _is_applied(fields: Mapping[str, Any], membership: Membership, roster: Roste
             return node in membership.voters
         case "demote":
             return node in membership.learners
+        case "spare":
+            return any(
+                known == node and known in membership.learners and member.is_spare == fields.get(_SPARE, True)
+                for known, member in roster.members.items()
+            )
         case "remove":
             return node not in membership.nodes
         case "add":

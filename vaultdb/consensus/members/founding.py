@@ -8,6 +8,9 @@ the nodes in its configuration. Every frame carries the id of its sender's clust
     a majority answers, the rest is silent    found it after `timeout_ns`, or once another node has founded it
     a node does not know this node's key      wait, because that node may have a cluster
 
+A configured learner never founds a cluster, and counts towards no majority. The others still ask it, because after a
+switchover or a recovery it may be a voter.
+
 After a restart, a node reports its cluster id only once it knows again that the id is committed. But every frame also
 shows whether its sender started with entries, which implies that a cluster exists.
 
@@ -24,12 +27,16 @@ from vaultdb.consensus.peers.format import Offer, PeerFrame, VersionAnnouncement
 from vaultdb.consensus.peers.roster import UNFORMED
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import KINDS, NodeId
-from vaultdb.raft.quorum import majority
+from vaultdb.raft.quorum import has_quorum
 
 _RAFT_ITEMS = frozenset({*KINDS, Offer})
 """The types of messages that a node sends only to members of its own Raft group."""
 UNKNOWN = "unknown"
 """The placeholder for the cluster id of a node that has entries but does not report an id."""
+
+
+def founding_membership(nodes: Collection[NodeId], learners: Collection[NodeId]) -> Membership:
+    return Membership(tuple(sorted({*nodes} - {*learners})), learners=tuple(sorted(learners)))
 
 
 class FoundingDecision:
@@ -38,10 +45,13 @@ class FoundingDecision:
     It does no I/O: the caller passes in the peers' messages and the time.
     """
 
-    def __init__(self, me: NodeId, names: dict[NodeId, str], now_ns: int, timeout_ns: int) -> None:
-        """`names` holds the names of all nodes in the configuration, including this one."""
+    def __init__(
+        self, me: NodeId, names: dict[NodeId, str], now_ns: int, timeout_ns: int, learners: Collection[NodeId] = ()
+    ) -> None:
+        """`names` holds the names of all nodes in the configuration, including this one and the `learners`."""
         self._me = me
         self._names = names
+        self._first = founding_membership(names, learners)
         self._timeout_ns = timeout_ns
         self._last_change_ns = now_ns
         self._cluster_ids: dict[NodeId, str] = {}
@@ -95,27 +105,27 @@ class FoundingDecision:
         """
         if self._is_member:
             return NOBODY_YET
-        if self.cluster_id is not None:
+        if self.cluster_id is not None or self._me in self._first.learners:
             return None
         is_due = self._is_founded or now_ns - self._last_change_ns >= self._timeout_ns
         if not self.silent or (is_due and self._is_majority):
-            return Membership(tuple(sorted(self._names)))
+            return self._first
         return None
 
     @property
     def _is_majority(self) -> bool:
-        """Whether this node and those that have answered are a majority of the configured nodes."""
-        return len(self._names) - len(self.silent) >= majority(len(self._names))
+        """Whether this node and those that have answered are a majority of the configured voters."""
+        return has_quorum(self._first.voter_sets, {self._me, *self._cluster_ids})
 
     @property
     def _recovery_hint(self) -> str:
-        """Advice on how to recover a cluster in which fewer than a majority of the configured nodes have data.
+        """Advice on how to recover a cluster in which fewer than a majority of the configured voters have data.
 
         Such a cluster cannot add nodes, unless it had fewer members than are configured. The text is empty if a
         majority may still have data.
         """
         empty = {self._me, *(node for node, cluster_id in self._cluster_ids.items() if not cluster_id)}
-        if len(self._names) - len(empty.intersection(self._names)) >= majority(len(self._names)):
+        if has_quorum(self._first.voter_sets, self._names.keys() - empty):
             return ""
         return f"; if a majority of its members has lost its data, {RECOVERY_HINT}"
 
@@ -135,10 +145,12 @@ class FoundingDecision:
                 f"{name} has no data and is not a member of the existing cluster (id {cluster_id}); add it with"
                 f" `vaultdb add {name}`{self._recovery_hint}"
             )
+        if self._me in self._first.learners:
+            return f"{name} is a learner without data, and is waiting for the voters"
         missing = ", ".join(self.silent)
         if self._is_majority:
             return f"{name} has no data, and is waiting briefly for {missing} before it creates a new cluster"
         return (
-            f"{name} has no data, and cannot create a cluster until a majority of the nodes responds; waiting for"
-            f" {missing}"
+            f"{name} has no data, and cannot create a cluster until a majority of the"
+            f" {'voters' if self._first.learners else 'nodes'} responds; waiting for {missing}"
         )

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from vaultdb import limits
 from vaultdb.config import NodeAddress
 from vaultdb.consensus.log.wal import WriteAheadLog, random_log_id
+from vaultdb.consensus.members.founding import founding_membership
 from vaultdb.consensus.peers.roster import Roster, member_of, render
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY, NodeId
@@ -22,21 +23,22 @@ def create_log(
     directory: Path,
     cluster: str,
     node: NodeId,
-    voters: Sequence[NodeAddress],
+    nodes: Sequence[NodeAddress],
     cluster_id: str,
     index: int,
     in_use: Versions = FIRST,
     *,
+    learners: Collection[NodeId] = (),
     new_log_id: Callable[[], int] = random_log_id,
 ) -> None:
     """Durably create an empty log for `node` in `directory`, which must not contain a log yet. Raises IoFailed.
 
-    The log begins after `index`, with `voters` as the members of the cluster `cluster_id`. The first leader records the
+    The log begins after `index`, with `nodes` as the members of the cluster `cluster_id`. The first leader records the
     ids of their logs later. `in_use` holds the format versions that the restored state needs.
     """
-    members = {address.id: member_of(address) for address in sorted(voters, key=lambda address: address.id)}
+    members = {address.id: member_of(address) for address in sorted(nodes, key=lambda address: address.id)}
     roster = Roster(cluster_id, max(members) + 1, members, (), in_use)
-    membership = Membership(tuple(members), context=render(roster))
+    membership = founding_membership(members, learners)._replace(context=render(roster))
     log = WriteAheadLog(directory, cluster, node, membership, new_log_id=new_log_id)
     try:
         _begin(log, Snapshot(index, BASE_TERM, membership))

@@ -14,6 +14,7 @@ from vaultdb import versions
 from vaultdb.config import NodeConfig
 from vaultdb.consensus.members.admission import Admission
 from vaultdb.consensus.members.key_exchange import KeyExchange
+from vaultdb.consensus.members.placement import PlacementReports
 from vaultdb.consensus.peers.addresses import configured_members
 from vaultdb.consensus.peers.reachability import Reachability
 from vaultdb.consensus.peers.roster import Roster, reconciled, render
@@ -30,7 +31,7 @@ _BACKOFF_NS = 1_000 * NS_PER_MS
 
 
 class RosterReconciler:
-    """Proposes updates of the members' addresses, log ids and public keys while this node leads."""
+    """Proposes updates of the members' addresses, log ids, public keys and placements while this node leads."""
 
     def __init__(
         self,
@@ -39,11 +40,13 @@ class RosterReconciler:
         admission: Admission,
         reachability: Reachability,
         keys: KeyExchange,
+        placements: PlacementReports,
         new_cluster_id: str,
     ) -> None:
         """`new_cluster_id` is used if the cluster has no id yet. It consists of 32 random hex digits."""
         self._reachability = reachability
         self._keys = keys
+        self._placements = placements
         self._configured_members = configured_members(node)
         self._raft = raft
         self._admission = admission
@@ -69,7 +72,7 @@ class RosterReconciler:
         )
         disputed, keys = self._reachability.published, self._keys.announced
         inputs = roster, raft.membership, dict(log_ids), disputed, keys
-        if inputs == self._up_to_date:
+        if inputs == self._up_to_date and not self._placements.pending:
             return
         wanted = reconciled(
             roster,
@@ -81,6 +84,7 @@ class RosterReconciler:
             disputed,
             keys,
         )
+        wanted = self._placements.apply(roster, wanted)
         if wanted == roster:
             self._up_to_date = inputs
             return

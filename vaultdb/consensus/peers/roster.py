@@ -14,6 +14,9 @@ members are `retired`, so that their disks are never accepted as members again.
 From version 4 of `peers` on, a member may have "keys": its public keys in base64, the current one and the next. The
 prefix of a key that was replaced, or whose node was removed, is `retired` too.
 
+From version 7 of `commands` on, a member may have "placement" and "spare_override", and the roster "priority_pause".
+They are omitted while they have their defaults.
+
 `versions` lists the formats in use that are past their first version (vaultdb/versions.py). If there are none, the
 field is omitted, so that the first release can read the roster. A program that lacks one of these versions exits when
 it reads the roster, because it would not understand the following entries.
@@ -45,6 +48,14 @@ Forgetting the oldest is safe, because those nodes are still refused by their no
 _UNREADABLE = "a member list in the log is damaged or was written by an incompatible VaultDB release"
 
 
+class Placement(NamedTuple):
+    """What a member's own configuration says about it."""
+
+    site: str = ""
+    leader_priority: int = 0
+    spare: bool = False
+
+
 class RosterMember(NamedTuple):
     """A member's name and addresses, the random id of its write-ahead log, and its public keys."""
 
@@ -55,6 +66,14 @@ class RosterMember(NamedTuple):
     native_port: int
     log_id: str = ""
     keys: tuple[str, ...] = ()
+    placement: Placement = Placement()
+    spare_override: bool | None = None
+    """Takes precedence over `placement.spare`, after a change of the membership has decided otherwise."""
+
+    @property
+    def is_spare(self) -> bool:
+        """Whether the member may be promoted automatically while it is a learner."""
+        return self.placement.spare if self.spare_override is None else self.spare_override
 
     @property
     def addresses(self) -> frozenset[tuple[str, int]]:
@@ -76,11 +95,18 @@ class Roster(NamedTuple):
     """
     versions: Versions = FIRST
     """The versions of the message and storage formats that the cluster uses once this member list is committed."""
+    priority_pause: int = 0
+    """A number that identifies the manual transfer for which leader priorities are suspended, or 0 if they are not."""
+
+    @property
+    def has_priorities(self) -> bool:
+        return any(member.placement.leader_priority for member in self.members.values())
 
 
 UNFORMED = Roster("", 0, {}, ())
 
-_MEMBER_TYPES = (str, str, int, int, int, str, tuple)
+_MEMBER_TYPES = (str, str, int, int, int, str, tuple, Placement)
+_OPTIONAL_FIELDS = ("keys", "placement", "spare_override")
 _KEY_CHARACTERS = 16
 
 
@@ -90,6 +116,13 @@ def log_id_text(log_id: int) -> str:
 
 def member_of(address: NodeAddress) -> RosterMember:
     return RosterMember(address.name, address.host, address.http_port, address.peer_port, address.native_port)
+
+
+def parse_placement(fields: Any) -> Placement:
+    """Raises ValueError unless `fields` is a placement in the form of a list."""
+    if not isinstance(fields, list | tuple) or [*map(type, fields)] != [str, int, bool]:
+        raise ValueError(f"invalid placement {fields!r}")
+    return Placement(*fields)
 
 
 # The context string.
@@ -103,8 +136,9 @@ def render(roster: Roster) -> str:
         "members": {str(node): _fields_of(member) for node, member in roster.members.items()},
         "versions": versions.to_dict(roster.versions),
     }
-    if not fields["versions"]:
-        del fields["versions"]
+    for name in ("versions", "priority_pause"):
+        if not fields[name]:
+            del fields[name]
     return json.dumps(fields, separators=(",", ":"), sort_keys=True)
 
 
@@ -121,12 +155,13 @@ def parse(context: str) -> Roster:
         in_use = versions.in_use(fields.pop("versions", {}))  # first, because the rest may be in a newer format
         members = {int(node): _member(member) for node, member in fields.pop("members").items()}
         cluster_id, next_id, retired = fields.pop("cluster_id"), fields.pop("next_id"), tuple(fields.pop("retired"))
+        pause = fields.pop("priority_pause", 0)
     except (ValueError, TypeError, AttributeError, KeyError) as error:
         raise CorruptData(_UNREADABLE) from error
-    types = (type(cluster_id), type(next_id), *map(type, retired))
-    if fields or not cluster_id or types != (str, int, *[str] * len(retired)):
+    types = (type(cluster_id), type(next_id), type(pause), *map(type, retired))
+    if fields or not cluster_id or types != (str, int, int, *[str] * len(retired)):
         raise CorruptData(_UNREADABLE)
-    return Roster(cluster_id, next_id, members, retired, in_use)
+    return Roster(cluster_id, next_id, members, retired, in_use, pause)
 
 
 def versions_of(context: str) -> Versions:
@@ -141,16 +176,19 @@ def _fields_of(member: RosterMember) -> dict[str, Any]:
     """Return the JSON fields of `member`."""
     fields = member._asdict()
     fields["incarnation"] = fields.pop("log_id")
-    if not member.keys:
-        del fields["keys"]
+    for name in _OPTIONAL_FIELDS:
+        if fields[name] == RosterMember._field_defaults[name]:
+            del fields[name]
     return fields
 
 
 def _member(fields: Any) -> RosterMember:
-    address = {name: value for name, value in fields.items() if name not in ("incarnation", "keys")}
+    address = {name: value for name, value in fields.items() if name not in ("incarnation", "keys", "placement")}
     keys = fields.get("keys", [])
-    member = RosterMember(**address, log_id=fields.get("incarnation", ""), keys=tuple(keys))
-    if (type(keys), *map(type, member)) != (list, *_MEMBER_TYPES) or not all(type(key) is str for key in keys):
+    placement = parse_placement(fields.get("placement", Placement()))
+    member = RosterMember(**address, log_id=fields.get("incarnation", ""), keys=tuple(keys), placement=placement)
+    has_types = (type(keys), *map(type, member[:-1])) == (list, *_MEMBER_TYPES)
+    if not (has_types and isinstance(member.spare_override, bool | None) and all(type(key) is str for key in keys)):
         raise ValueError(f"invalid member record {fields!r}")
     return member
 
@@ -172,6 +210,23 @@ def without_member(roster: Roster, node: NodeId) -> Roster:
         return roster
     retired = (*roster.retired, gone.log_id) if gone.log_id else roster.retired
     return _without_keys(roster._replace(members=members, retired=retired[-RETIRED_MAX:]), gone.keys)
+
+
+def with_placement(roster: Roster, node: NodeId, placement: Placement) -> Roster:
+    """Return the member list with a new placement for `node`. An override ends once the placement agrees with it."""
+    member = roster.members.get(node)
+    if member is None or member.placement == placement:
+        return roster
+    override = None if member.spare_override == placement.spare else member.spare_override
+    return with_member(roster, node, member._replace(placement=placement, spare_override=override))
+
+
+def with_spare(roster: Roster, node: NodeId, *, is_spare: bool) -> Roster:
+    """Return the member list with `node` marked as a spare or not."""
+    if (member := roster.members.get(node)) is None:
+        return roster
+    override = None if is_spare == member.placement.spare else is_spare
+    return with_member(roster, node, member._replace(spare_override=override))
 
 
 def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
@@ -247,9 +302,10 @@ def reconciled(
         if node in ambiguous:
             details, place = wanted or known, ambiguous[node]
             wanted = details._replace(host=place[0], peer_port=place[1]) if details and place else None
-        if wanted is not None and (known is None or known._replace(log_id="", keys=()) != wanted):
-            wanted = wanted._replace(log_id=known.log_id, keys=known.keys) if known else wanted
-            roster = with_member(roster, node, wanted)
+        if wanted is not None:
+            kept = {name: getattr(known or wanted, name) for name in ("log_id", *_OPTIONAL_FIELDS)}
+            if (wanted := wanted._replace(**kept)) != known:
+                roster = with_member(roster, node, wanted)
         if node in log_ids:
             roster = with_log_id(roster, node, log_ids[node])
         if node in keys and roster.versions.peers >= PEERS_WITH_KEYS:
@@ -286,6 +342,7 @@ def members_document(
         member = roster.members.get(node)
         known = progress.get(node)
         match_index = known.match_index if known is not None else my_match_index if node == me else None
+        placement = member.placement if member else Placement()
         return {
             "id": node,
             "name": member.name if member else None,
@@ -294,6 +351,10 @@ def members_document(
             "peer_port": member.peer_port if member else None,
             "native_port": member.native_port if member else None,
             "role": role_of(node, membership),
+            "site": placement.site or None,
+            "leader_priority": placement.leader_priority,
+            "spare": member is not None and member.is_spare and node in membership.learners,
+            "spare_override": member.spare_override if member else None,
             "incarnation": member.log_id if member else "",
             "public_keys": [*member.keys] if member else [],
             "connected": node in reached,

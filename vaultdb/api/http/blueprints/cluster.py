@@ -47,6 +47,14 @@ class NewMember(TypedDict):
     native_port: Port
     id: NotRequired[MemberId]
     public_key: NotRequired[Annotated[str, Field(max_length=64)]]
+    spare: NotRequired[bool]
+
+
+@json_body.model()
+class SpareChange(TypedDict):
+    change: Literal["spare"]
+    id: MemberId
+    spare: NotRequired[Annotated[bool, Field(description="With false, the learner stops being a spare.")]]
 
 
 @json_body.model(example={"change": "promote", "id": 5})
@@ -57,14 +65,18 @@ class MemberChange(TypedDict):
 
 def _parse_change(members: Any) -> Fields:
     change = dict(members).get("change") if type(members) is tuple else "add"
-    if change not in ("add", "promote", "demote", "remove"):
-        raise BadRequest('the field "change" must be "add", "promote", "demote" or "remove"').naming(field="change")
-    return json_body.validate(NewMember if change == "add" else MemberChange, members)
+    if change not in ("add", "promote", "demote", "spare", "remove"):
+        raise BadRequest('the field "change" must be "add", "promote", "demote", "spare" or "remove"').naming(
+            field="change"
+        )
+    return json_body.validate({"add": NewMember, "spare": SpareChange}.get(change, MemberChange), members)
 
 
 @json_body.model()
 class MemberChanges(TypedDict):
-    changes: Annotated[list[MemberChange | NewMember], Field(min_length=1), json_body.items("changes", _parse_change)]
+    changes: Annotated[
+        list[MemberChange | NewMember | SpareChange], Field(min_length=1), json_body.items("changes", _parse_change)
+    ]
 
 
 def parse_changes(body: bytes) -> list[Fields]:
@@ -89,7 +101,8 @@ async def members(query: StaleQuery) -> Annotated[Fields, Members]:
 @audited("change of members")
 async def change_members(
     body: Annotated[
-        list[Fields], Body(MemberChange | NewMember | MemberChanges, limits.ADMIN_BODY_BYTES_MAX, parse_changes)
+        list[Fields],
+        Body(MemberChange | NewMember | SpareChange | MemberChanges, limits.ADMIN_BODY_BYTES_MAX, parse_changes),
     ],
 ) -> Annotated[Fields, Members]:
     """Add, promote, demote or remove members."""
