@@ -126,3 +126,8 @@ def test_a_decimal_codec_adds_whole_amounts_to_fractions(client: Any) -> None:
             with pytest.raises(OutOfRange) as raised:
                 other.increment("position", 10, max=200)
             assert (raised.value.about["by"], raised.value.about["max"]) == (10, 200)
+
+
+def test_whole_amounts_stay_integers_if_the_cluster_has_no_decimal_increments(client: Any) -> None:
+    client._calls.executor.decimal_support._next_probe_ns = 1 << 62
+    assert client.using(codec=DECIMAL).increment("position", 2) == 2

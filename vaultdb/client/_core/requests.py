@@ -162,7 +162,9 @@ class Increment(NamedTuple):
     def amounts(self) -> dict[str, int | str]:
         """Return the given numbers by name, as they are sent. A node recognizes a decimal by its exponent."""
         given = {"by": self.by, "min": self.min, "max": self.max}
-        return {name: f"{one:e}" if isinstance(one, Decimal) else one for name, one in given.items() if one is not None}
+        return {
+            name: f"{one:e}" if isinstance(one, Decimal) else int(one) for name, one in given.items() if one is not None
+        }
 
 
 class Append(NamedTuple):
