@@ -1,10 +1,7 @@
 """Collections on real nodes, together with tokens, the history, tools, snapshots, backups and the archive."""
 
-import base64
 import json
-import os
 import shutil
-import subprocess
 
 import pytest
 import redis
@@ -14,7 +11,7 @@ from redis.retry import Retry
 from bench.chaos.page_owners import page_faults
 from tests.client.transports import know_no_ports, know_ports
 from tests.patient import PatientCluster
-from tests.processes import PATIENCE_S, wait_until
+from tests.processes import PATIENCE_S
 from tests.system.test_archive import wait_for_report
 from tests.system.test_snapshots import fill
 from tests.system.test_who_wrote import FOUNDERS, ROOT_TOKEN, GuardedNodes
@@ -45,19 +42,25 @@ def cluster():
 
 
 def test_rights_limits_and_the_audit_log_cover_a_collection(cluster):
+    def limit(name, **rates):
+        assert cluster.request(0, "POST", f"/auth/tokens/{name}/limits", json.dumps(rates).encode()).status == 200
+
     cluster.make("ada", read=["limits/"], write=["limits/"])
-    cluster.make("reader", read=["limits/"], reads=1)
+    cluster.make("reader", read=["limits/"])
     cluster.make("writer", write=["limits/"])
-    cluster.make("slow", read=["limits/"], write=["limits/"], written_bytes=1_000)
+    cluster.make("slow", read=["limits/"], write=["limits/"])
+    limit("reader", reads=1)
+    limit("slow", written_bytes=1_000)
     ada, reader, writer, slow = (connect(cluster, 0, cluster._tokens[name]) for name in [*cluster._tokens][1:])
     ada.rpush("limits/l", *ITEMS)
     assert [(one["identity"], one["keys"]) for one in cluster.audited("write")] == [("ada", ["limits/l"])]
-    assert connect(cluster, 1, cluster._tokens["reader"]).lrange("limits/l", 0, -1) == ITEMS
+    assert reader.lrange("limits/l", 0, -1) == ITEMS
     for client, line in ((reader, "LPOP limits/l"), (writer, "LPOP limits/l"), (ada, "COPY limits/l other")):
         with pytest.raises(redis.exceptions.NoPermissionError):
             client.execute_command(*line.split())
     assert [slow.lpop("limits/l") for _ in range(10)] == ITEMS[:10]
-    cluster.make("script", read=["limits/"], write=["limits/"], writes=2, written_bytes=1_000)
+    cluster.make("script", read=["limits/"], write=["limits/"])
+    limit("script", writes=2, written_bytes=1_000)
     script = "return redis.call('COPY', KEYS[1], KEYS[2])"
     assert connect(cluster, 0, cluster._tokens["script"]).eval(script, 2, "limits/l", "limits/m") == 1
     script = "return redis.call('RPUSH', KEYS[1], string.rep('x', 1000000))"

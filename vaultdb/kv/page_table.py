@@ -29,7 +29,7 @@ OWNER_CHECK_MS = 600_000
 RESERVATION_MS = 60_000
 """The time that may pass between two commands of a staged change."""
 _STEP_OWNERS = 64
-STEP_PAGES = 256
+STEP_PAGES = 64
 _STEP_BYTES = 2 * limits.MIB
 _STEP_MS = 10
 """One entry removes about STEP_PAGES or _STEP_BYTES of garbage. The rest is due this much later."""

@@ -105,13 +105,13 @@ def before_fetch(monkeypatch, action):
 @pytest.mark.parametrize(
     ("command", "duration_ms"),
     [
-        ("DEL l", 100),
-        ("FLUSHDB", 100),
-        ("PEXPIRE l 5", 100),
-        ("PEXPIRE l 0", 100),
-        ("LTRIM l 0 0", 100),
-        ("LTRIM l 1 0", 100),
-        ("SET l 1", page_table.OWNER_CHECK_MS + 100),
+        ("DEL l", 500),
+        ("FLUSHDB", 500),
+        ("PEXPIRE l 5", 500),
+        ("PEXPIRE l 0", 500),
+        ("LTRIM l 0 0", 500),
+        ("LTRIM l 1 0", 500),
+        ("SET l 1", page_table.OWNER_CHECK_MS + 500),
     ],
 )
 @with_list

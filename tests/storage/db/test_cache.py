@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import mmap
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -167,3 +168,14 @@ def test_the_api_learns_when_the_tokens_may_have_changed(tmp_path: Path) -> None
     assert [applied.are_tokens_current(index) for index in (6, 7)] == [False, True]
     engine.close()
     older.close()
+
+
+def test_the_api_finds_collections_and_their_pages_but_never_a_page_as_a_key(tmp_path: Path) -> None:
+    cache, api = shared_cache()
+    pages, collection = CacheReader(api.memory, of_pages=True), (b"summary", 6, 77, 0, b"root")
+    with closing(open_engine(tmp_path)) as engine:
+        CachedStore(engine, cache).write({b"a": collection}, AppliedPosition(11, 6), {b"\x02pb": b"page"})
+        assert engine.rows([b"\x01a"]) == [bytes.fromhex("0500000000000006 000000000000004d 00000004") + b"rootsummary"]
+        assert engine.read([b"a"]) == api.lookup([b"a"], 0, 0)[0] == [collection]
+    assert pages.lookup([b"b"], 0, 0)[0] == [(b"page", 0)]
+    assert api.lookup([b"b"], 0, 0) is pages.lookup([b"a"], 0, 0) is None

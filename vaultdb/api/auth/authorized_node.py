@@ -84,6 +84,7 @@ class AuthorizedNode(AwaitableKeys):
         self._is_authorized = partial(revalidate, principal)
         self.hash_bytes_max = node.hash_bytes_max
         self.reveals_leases = b"" in principal.rights.write
+        self.limits_reads = False
         self._revalidate = revalidate
         self._limiter: RateLimiter | None = None
         self._page_keys_max: int | None = None
@@ -93,6 +94,7 @@ class AuthorizedNode(AwaitableKeys):
         has_rates = limits._replace(connections=None) != NO_LIMITS
         self._limiter = RateLimiter(self._principal.name, limits, clock_ns) if has_rates else None
         self._page_keys_max = limits.reads
+        self.limits_reads = limits.reads is not None
 
     def _admit_reads(self, count: int = 1) -> None:
         """Charge reads to the token's limit. Raises Busy."""

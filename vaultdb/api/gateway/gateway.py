@@ -80,6 +80,7 @@ class Gateway(AwaitableKeys):
     Use it from the event loop's thread only, and call `sweep` about ten times a second.
     """
 
+    limits_reads = False
     reveals_leases = True
 
     def __init__(

@@ -54,6 +54,8 @@ class KeyAccess(Protocol):
 
     hash_bytes_max: int
     """The size beyond which a Redis hash is stored as a collection instead of JSON."""
+    limits_reads: bool
+    """Whether reads are charged to a rate limit."""
     reveals_leases: bool
     """Whether clients may see which lease a key is bound to. A client that knows a lease's id can revoke it, and so
     delete other clients' keys. `ReadValues` always include the lease.

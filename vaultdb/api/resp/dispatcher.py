@@ -240,6 +240,7 @@ class CommandDispatcher:
             level = plan.level or (self.session.collection_level if command.is_for_collections else self.session.level)
             if (
                 not batch.needs_node
+                and not (plan.needs_pages and self._node.limits_reads)  # A page miss would be charged again.
                 and (not command.is_for_collections or self._node.commands_in_use >= COMMANDS_WITH_COLLECTIONS)
                 and len(plan.keys) <= limits.COMMAND_OPERATIONS_MAX  # The cache does not limit small values.
                 and (values := self._node.read_cached(plan.keys, level)) is not None

@@ -152,7 +152,11 @@ def _checked(reply: Reply, limit: ReplyLimit, loader: PageLoader) -> Reply:
         return limit.check(reply)
     parts = chain(reply, reply.values()) if isinstance(reply, dict) else iter(reply)
     while step := [*islice(parts, STEP_ITEMS)]:
-        limit.check(step)
+        if len(reply) < STEP_ITEMS and max([len(part) for part in step if type(part) is list], default=0) > STEP_ITEMS:
+            for part in step:  # These are the few long lists of a command such as XREAD.
+                _checked(part, limit, loader)
+        else:
+            limit.check(step)
         loader.checkpoint()
     return reply
 

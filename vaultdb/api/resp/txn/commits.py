@@ -80,6 +80,7 @@ class Committer:
                 and not (attempt.transaction.ticket and attempt.transaction.ticket.is_in_line)
                 and attempt.transaction.idempotency_key is None
                 and not _message_keys(commit.command)
+                and (not merged or attempt.transaction.node is merged[0].attempt.transaction.node)
             )
             written_keys = [operation[commands.OP_KEY_FIELD] for operation in commit.command.then]
             used_keys = [*attempt.keys, *written_keys]  # a blind write changes a key that was not read

@@ -178,7 +178,7 @@ def _make_transaction(
         level = session.collection_level
     principal = None if session.login is None else session.login.principal
     rights = None if principal is None else principal.rights
-    if writes and principal is not None:
+    if principal is not None:
         node = charge(node, calls)
     return RedisTxn(node, calls, keys, writes, watched, level, session.protocol, rights=rights)
 
