@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.bugs.planting import Patches, bug
+from tests.simulation.cluster import Cluster
 from vaultdb.consensus.dispatcher import Dispatcher
 from vaultdb.consensus.housekeeping import Housekeeping
 from vaultdb.raft.replication import Replication
@@ -20,4 +21,5 @@ def a_waiting_proposal_sets_no_timer(patches: Patches) -> None:
 
 @bug(seeds=50, symptom="sleeps although a key must expire")
 def a_new_expiry_time_sets_no_timer(patches: Patches) -> None:
+    patches.setitem(Cluster.__init__.__kwdefaults__, "ttl_ms", 300)
     patches.edit(Dispatcher, "_applied", "parts.proposer.due_ns = 0", "pass")
