@@ -89,8 +89,10 @@ def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
     assert names(config) == {"node0": False, "node1": True, "node5": True}
 
 
-def test_members_are_remembered_when_all_initial_nodes_are_gone(config: Config, start: Nodes) -> None:
-    """Promise: the commands keep working, but ignore a node that now belongs to another cluster.
+def test_members_are_remembered_when_all_initial_nodes_are_gone(
+    config: Config, start: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Promise: the commands keep working, but ignore a local node that now belongs to another cluster.
 
     Planted bugs: the members are not cached; any node that responds at a cached address is trusted.
     """
@@ -107,6 +109,8 @@ def test_members_are_remembered_when_all_initial_nodes_are_gone(config: Config, 
     for node in later:
         node.status["consensus"]["membership"] = membership(joined, cluster_id="cd" * 16)
     assert names(config) == {"node0": False, "node1": False, "node2": False}
+    monkeypatch.setattr(hosts, "is_loopback", lambda _host: False)  # On other hosts, this is the recovered cluster.
+    assert names(config) == {"node1": False, "node5": True, "node6": True}
 
 
 def test_a_node_that_joined_here_belongs_to_this_machine(config: Config, start: Nodes, run: Run) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
+import subprocess
 
 import pytest
 
@@ -71,3 +72,31 @@ def test_a_wiped_spare_that_has_joined_rebuilds_itself_despite_its_spent_token(m
             return row["spare"] and row["caught_up"] and row["incarnation"] != before["incarnation"]
 
         wait_until(is_rebuilt, "the node is a spare again")
+
+
+class WithStandbySite(StandaloneCluster):
+    def placement_of(self, node: int) -> list[str]:
+        return ['site = "west"', "learner = true", f"leader_priority = {node}"] if node else ['site = "east"']
+
+    def output_of(self, *words: str) -> str:
+        done = subprocess.run(self.command(*words), capture_output=True, text=True, timeout=300, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+def test_configured_learners_take_over_from_a_lost_site() -> None:
+    with WithStandbySite(3, settings={"cluster.stable_ms": "500"}) as cluster:
+        assert cluster.put(1, "order", "filled").status == 200
+        cluster.stop()
+        for node in (0, 2):
+            shutil.rmtree(cluster.data_of(node))
+        cluster.output_of("recover", "--yes", "--from", str(cluster.data_of(1)))
+        cluster.restart(1)
+        cluster.restart(2)
+        cluster.output_of("add", "node2")
+        assert "learner" in cluster.output_of("status")
+        wait_until(lambda: "site west: node1, node2" in cluster.output_of("members"), "both nodes have their site")
+        assert "node2 (west): learner -> voter" in cluster.output_of("switchover", "--site", "west", "--yes")
+        wait_until(lambda: cluster.status(2)["role"] == "leader", "the preferred voter leads")
+        assert "priorities are suspended for" in cluster.output_of("transfer", "node1")
+        assert cluster.output_of("get", "order").strip() == "filled"

@@ -79,18 +79,13 @@ def members(document: dict[str, Any]) -> Table:
         table.add_column(heading, justify="right" if heading == "id" else "left", overflow="fold")
     for heading in ("match", "state", "caught up"):
         table.add_column(heading, justify="right", no_wrap=True)
-    used = [name for name in ("site", "leader_priority") if any(row.get(name) for row in document["members"])]
-    for name in used:
-        table.add_column(name.removeprefix("leader_"), overflow="fold")
-    table.collapse_padding = bool(used)
     for row in document["members"]:
         leads = row["id"] == document["leader"]
         kind = member_role(row)
         role = "[bold green]leader[/]" if leads else f"[{_MEMBER_STYLES.get(kind, 'yellow')}]{kind}[/]"
         cells = [_yes_or_no(row["connected"]), _cell(row["match_index"]), _cell(row["state"])]
         http = Text(hosts.with_port(row["host"], row["http_port"]) if row["host"] else "-")
-        cells += [_yes_or_no(row["caught_up"]), *(_cell(row[name]) for name in used)]
-        table.add_row(str(row["id"]), _cell(row["name"]), http, role, *cells)
+        table.add_row(str(row["id"]), _cell(row["name"]), http, role, *cells, _yes_or_no(row["caught_up"]))
     return table
 
 

@@ -41,6 +41,10 @@ def members(options: ClusterOptions, as_json: bool, stale: bool) -> None:
         click.echo(json.dumps(document, indent=2))
         return
     Console().print(tables.members(document))
+    for field in ("site", "leader_priority"):  # The table has no room for more columns.
+        for value in sorted({row[field] for row in document["members"] if row.get(field)}):
+            names = ", ".join(row["name"] for row in document["members"] if row[field] == value)
+            click.echo(f"{field.replace('_', ' ')} {value}: {names}")
     state = "joint, a change is in progress" if document["joint"] else "committed"
     state = state if document["committed"] else "not committed yet"
     click.echo(f"term {document['term']}; this membership (log index {document['index']}) is {state}")
