@@ -2,6 +2,8 @@
 
 import json
 import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 import redis
@@ -11,7 +13,7 @@ from redis.retry import Retry
 from bench.chaos.page_owners import page_faults
 from tests.client.transports import know_no_ports, know_ports
 from tests.patient import PatientCluster
-from tests.processes import PATIENCE_S
+from tests.processes import PATIENCE_S, wait_until
 from tests.system.test_archive import wait_for_report
 from tests.system.test_snapshots import fill
 from tests.system.test_who_wrote import FOUNDERS, ROOT_TOKEN, GuardedNodes
@@ -22,6 +24,7 @@ from vaultdb.errors import BadRequest, Conflict
 from vaultdb.kv import rows
 from vaultdb.maintenance.archive import reader, replay
 from vaultdb.maintenance.archive.store import open_store
+from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.snapshots.replay import Until
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
@@ -104,6 +107,29 @@ def test_a_snapshot_carries_the_pages(cluster):
     cluster.restart(follower)
     cluster.digests(among=cluster.founders)
     assert connect(cluster, follower, ROOT_TOKEN).lrange("missed", 0, -1) == ITEMS[:100]
+
+
+def test_killing_a_node_while_it_stages_leaves_all_or_nothing(cluster):
+    victim = cluster.leader(among=cluster.founders)
+    other = (victim + 1) % FOUNDERS
+    connect(cluster, other, ROOT_TOKEN).rpush("source", *ITEMS)
+    cluster.digests(among=cluster.founders)
+    first = cluster.full_status(other)["commit_index"]
+    pipeline = connect(cluster, victim, ROOT_TOKEN).pipeline()
+    copies = [f"copy{number}" for number in range(8)]
+    for key in copies:
+        pipeline.copy("source", key)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(pipeline.execute)
+        wait_until(lambda: cluster.full_status(other)["commit_index"] > first + 3, "pages are staged")
+        cluster.kill(victim)
+    cluster.restart(victim)
+    cluster.digests(among=cluster.founders)
+    assert {*map(connect(cluster, victim, ROOT_TOKEN).llen, copies)} in ({0}, {len(ITEMS)})
+    cluster.terminate(victim)
+    with closing(Engine(cluster.data_of(victim) / "db", StorageSettings(), read_only=True)) as engine:
+        assert page_faults(engine) == []
+    cluster.restart(victim)
 
 
 def test_every_step_of_a_staged_change_and_a_trim_can_be_restored(tmp_path):
