@@ -23,6 +23,8 @@ TOKEN = AccessToken("node5", "ab" * 32, Rights(may=frozenset({JOIN})), 1, 0)
 class Node:
     """A fake node that records the changes of its members."""
 
+    hash_bytes_max = 0
+
     def __init__(self) -> None:
         self.requests: list[object] = []
 

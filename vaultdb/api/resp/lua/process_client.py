@@ -59,8 +59,8 @@ class _JobBatch:
 
 
 class ScriptProcess:
-    """Executes jobs in the script process. Trial runs that only find out a script's keys use a separate forked process,
-    so that they do not delay other jobs.
+    """Executes jobs in the script process. Those that may wait for keys or pages use a separate forked process, so that
+    they do not delay other jobs.
     """
 
     def __init__(self, node: str) -> None:
