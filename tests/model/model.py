@@ -51,10 +51,17 @@ class Item(NamedTuple):
     revision: int = 0
     deadline_ms: int = 0
     lease: str = ""
+    kind: str = ""
+    """The type of a Redis collection. Its value is then the summary."""
+    elements: tuple[bytes, ...] = ()
 
     @property
     def is_bound(self) -> bool:
         return bool(self.deadline_ms or self.lease)
+
+
+def has_summary(entries: Iterable[Entry[bytes]]) -> bool:
+    return any((entry.value or b"").startswith(b'{"vaultdb_collection"') for entry in entries)
 
 
 class Revision(NamedTuple):

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.model.model import ALL_KEYS, PREFIXES, Span
+from tests.model.model import ALL_KEYS, PREFIXES, Span, has_summary
 from tests.model.world import Moment, World, expect, time_of
 from vaultdb.client import Change, Difference, Entry
 from vaultdb.errors import BadRequest, Compacted, Rejected
@@ -52,7 +52,8 @@ def usage(world: World) -> None:
         if key.startswith(prefix):
             name = prefix + "".join(key.removeprefix(prefix).partition("/")[:2])
             keys, size_bytes = wanted.get(name, (0, 0))
-            wanted[name] = keys + 1, size_bytes + len(key.encode()) + len(item.value)
+            value_bytes = json.loads(item.value)["bytes"] if item.kind else len(item.value)
+            wanted[name] = keys + 1, size_bytes + len(key.encode()) + value_bytes
     expect({one.name: (one.keys, one.bytes) for one in world.client.usage(prefix).entries}, wanted)
 
 
@@ -63,6 +64,16 @@ def redis_keys(world: World) -> None:
     keys, size, *ttls = world.redis.ask_all([("KEYS", "*"), ("DBSIZE",), *(("PTTL", key) for key in deadlines)])
     expect((sorted(keys), size), (sorted(map(str.encode, model.keys)), len(model.keys)))
     expect(dict(zip(deadlines, ttls, strict=True)), deadlines)
+
+
+@reader
+def elements(world: World) -> None:
+    reads = {"list": ("LRANGE", 0, -1), "set": ("SMEMBERS",), "zset": ("ZRANGE", 0, -1), "stream": ("XRANGE", "-", "+")}
+    for key, item in world.model.keys.items():
+        if item.kind:
+            name, *arguments = reads[item.kind]
+            found = world.redis.ask(name, key, *arguments)
+            expect([one[1][1] if item.kind == "stream" else one for one in found], list(item.elements))
 
 
 @reader
@@ -222,12 +233,14 @@ def diff(world: World) -> None:
 def export(world: World) -> None:
     model, span, moment = world.model, Span(world.pick(PREFIXES)), world.pick((None, world.moment()))
     at = () if moment is None else ("--at", str(moment))
+    wanted: list[Entry[bytes]] = model.entries(span, model.revision if moment is None else moment.revision)
     try:
         rows = map(json.loads, world.command_line("export", "-", "--prefix", str(span.prefix), *at).splitlines())
     except Rejected as error:
-        world.refused(error, must_answer=moment is None or world.must_know(span.names, moment))
+        if not has_summary(wanted):
+            world.refused(error, must_answer=moment is None or world.must_know(span.names, moment))
         return
     found = [(row["key"], row["value"].encode() if "value" in row else b64decode(row["value_base64"])) for row in rows]
-    wanted: list[Entry[bytes]] = model.entries(span, model.revision if moment is None else moment.revision)
+    expect(False, has_summary(wanted))
     expect(found, [(entry.key, entry.value) for entry in wanted])
     world.expect_not_erased(wanted)

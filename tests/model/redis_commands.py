@@ -24,7 +24,13 @@ def command(function: Command) -> Command:
 
 @command
 def get(_: World, key: str) -> tuple[Request, Effect]:
-    return ("GET", key), lambda draft: draft.entry(key).value
+    return ("GET", key), lambda draft: _plain_value(draft, key)
+
+
+def _plain_value(draft: Draft, key: str) -> bytes | None:
+    if key in draft.keys and draft.keys[key].kind:
+        raise Failed
+    return draft.entry(key).value
 
 
 @command
@@ -35,7 +41,8 @@ def set_(world: World, key: str) -> tuple[Request, Effect]:
         if option == "NX" and key in draft.keys:
             return None
         item = Item(value, deadline_ms=draft.now_ms + ttl_ms if option == "PX" else 0)
-        draft.put(key, draft.keys.get(key, item)._replace(value=value) if option == "KEEPTTL" else item)
+        kept = draft.keys.get(key, item)._replace(value=value, kind="", elements=())
+        draft.put(key, kept if option == "KEEPTTL" else item)
         return b"OK"
 
     return ("SET", key, value, *{"": (), "PX": ("PX", ttl_ms)}.get(option, (option,))), effect
@@ -90,7 +97,7 @@ def persist(_: World, key: str) -> tuple[Request, Effect]:
 
 
 def _fields(draft: Draft, key: str) -> dict[str, str]:
-    value = draft.entry(key).value
+    value = _plain_value(draft, key)
     if value is not None and not value.startswith(b"{"):
         raise Failed
     return dict(json.loads(value or b"{}"))
@@ -128,6 +135,33 @@ def hdel(world: World, key: str) -> tuple[Request, Effect]:
         return 1
 
     return ("HDEL", key, name), effect
+
+
+def collection(world: World, key: str) -> tuple[Request, Effect]:
+    """Add an element to a collection, or remove its first."""
+    known = world.model.keys.get(key, Item(b""))
+    kind, adds = known.kind or world.pick(("list", "set", "zset", "stream")), not known.elements or world.chance(0.6)
+    world.counts["collection"] += 1
+    element = b"%09d" % world.counts["collection"] if adds else known.elements[0]
+    entry_id = b"%d-0" % int(element)
+    requests: dict[str, tuple[Request, Request]] = {
+        "list": (("LREM", key, 1, element), ("RPUSH", key, element)),
+        "set": (("SREM", key, element), ("SADD", key, element)),
+        "zset": (("ZREM", key, element), ("ZADD", key, int(element), element)),
+        "stream": (("XDEL", key, entry_id), ("XADD", key, entry_id, "field", element)),
+    }
+
+    def effect(draft: Draft) -> int | bytes:
+        item = draft.keys.get(key, Item(b"", kind=kind))
+        if item.kind != kind:
+            raise Failed
+        elements = (*item.elements, element) if adds else tuple(one for one in item.elements if one != element)
+        if elements == item.elements:
+            return 0
+        _ = draft.put(key, item._replace(elements=elements)) if elements or kind == "stream" else draft.delete(key)
+        return {"list": len(elements), "stream": entry_id}.get(kind, 1) if adds else 1
+
+    return requests[kind][adds], effect
 
 
 @command

@@ -13,6 +13,10 @@ def test_a_short_run_agrees_with_the_model() -> None:
     run(seed=1, steps=120)
 
 
+def test_a_short_run_with_collections_agrees_too() -> None:
+    assert run(seed=50, steps=80)["collection"] > 10
+
+
 @pytest.mark.long
 def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
     counts = sum((run(seed, steps=150) for seed in range(1, 5)), Counter[str]())
@@ -20,6 +24,6 @@ def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(5, 9))
+@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52])
 def test_longer_runs_agree_too(seed: int) -> None:
     run(seed, steps=300)

@@ -21,6 +21,7 @@ from vaultdb.api.gateway import history
 from vaultdb.api.http.protocol.history_pages import versions_response
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
+from vaultdb.btree.tree import Tree
 from vaultdb.client._core.read_set import ReadSet
 from vaultdb.client._core.transact import TransactCall
 from vaultdb.client.consumers import BaseConsumer
@@ -39,6 +40,7 @@ pytestmark = pytest.mark.sources
 
 SEEDS = range(1, 41)
 FIRST_SEEDS = {
+    "a list reverses its values": 50,
     "a rule keeps one change too few": 6,
     "a purge leaves the values in the history": 4,
     "a resumed watch gets purged values": 11,
@@ -116,6 +118,7 @@ BUGS = {
     "keys that were read are not compared": Bug("transfer", ReadSet.comparisons, '"=", found.revision', '">=", 0'),
     "a read-only result is not checked": Bug("transfer", TransactCall._finish, "attempt.reads.is_consistent", "True"),
     "an entry is committed twice": Bug("consume", BaseConsumer._send_commit, "bool(operations)", "False"),
+    "a list reverses its values": Bug("elements", Tree.insert, "len(values), values", "len(values), [values[0][::-1]]"),
     "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
 }  # fmt: skip
 
@@ -127,7 +130,7 @@ def find(bug: Bug, monkeypatch: pytest.MonkeyPatch, first_seed: int = 1) -> Fail
     exec(source.replace(bug.right, bug.wrong), bug.function.__globals__, defined)
     monkeypatch.setattr(bug.function, "__code__", defined[bug.function.__name__].__code__)
     others = [one.__name__ for one in (*READERS, *FOLLOWERS) if one.__name__ != bug.reader]
-    for seed in sorted(SEEDS, key=lambda seed: seed != first_seed):
+    for seed in dict.fromkeys([first_seed, *SEEDS]):
         try:
             run(seed, without=[*others, "revert"])  # A revert reads the past too.
         except Failure as failure:

@@ -69,6 +69,9 @@ class World:
             stack.enter_context(patch("vaultdb.client._core.ranges._PAGE_KEYS_MAX", 2))
             stack.enter_context(patch("vaultdb.client._core.history._PAGE_ROWS", 2))
         stack.enter_context(patch("vaultdb.limits.THROTTLE_MS", 0))
+        self.has_collections = seed % 100 >= 50
+        """Only some runs have Redis collections, because most exports and reverts are then refused."""
+        stack.enter_context(patch("vaultdb.btree.pages.LEAF_BYTES_MAX", 20))
         self.model = Model(history_revisions, _START_MS)
         self.node = stack.enter_context(
             ListeningNode(history_revisions=history_revisions, start_ms=_START_MS, announces_native_port=is_native)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import operator
 import re
 from collections.abc import Callable
@@ -29,8 +30,9 @@ from tests.model.model import (
     Item,
     Lease,
     Span,
+    has_summary,
 )
-from tests.model.redis_commands import COMMANDS, Effect
+from tests.model.redis_commands import COMMANDS, Effect, collection
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from vaultdb import AsyncClient, errors
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
@@ -450,7 +452,8 @@ def _reply_of(effect: Effect, draft: Draft) -> Any:
 
 def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> None:
     """Run `count` random commands as one atomic write. `send` returns their replies."""
-    calls = [world.pick(COMMANDS)(world, world.key()) for _ in range(count)]
+    commands = COMMANDS + [collection] * (len(COMMANDS) if world.has_collections else 0)
+    calls = [world.pick(commands)(world, world.key()) for _ in range(count)]
     requests, draft = [request for request, _ in calls], world.model.draft()
     wanted = [_reply_of(effect, draft) for _, effect in calls]
     if any(key not in draft.keys and key not in world.model.keys for key in draft.changes):
@@ -460,6 +463,11 @@ def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> No
     if not isinstance(replies, list):
         raise Mismatch(f"the node answers {replies!r}")
     expect([Failed if str(reply).startswith(("-ERR", "-WRONGTYPE")) else reply for reply in replies], wanted)
+    for key, item in draft.keys.items():
+        if item.kind and key in draft.changes:  # The rest of a summary is random, so it is taken from the node.
+            summary = world.client.get(key) or b"{}"
+            expect([json.loads(summary).get(name) for name in ("type", "length")], [item.kind, len(item.elements)])
+            draft.put(key, item._replace(value=summary))
     world.model.commit(draft)
     if draft.messages:
         world.changed_no_key()
@@ -528,9 +536,9 @@ def revert(world: World) -> None:
     except errors.Compacted as error:
         world.refused(error, must_answer=world.must_know(span.names, moment))
     except errors.Conflict:
-        expect(True, is_bound)
+        expect(True, is_bound or has_summary(differing))
     else:
-        expect(False, is_bound)
+        expect(False, is_bound or has_summary(differing))
         world.expect_not_erased(differing)
         for key, value, _ in differing:
             _ = draft.delete(key) if value is None else draft.put(key, Item(value))
