@@ -75,7 +75,7 @@ BUGS = {
         "get_at", PruneJob._should_remove, "== rule.count > 0", "== rule.count - 1 > 0"
     ),
     "the history keeps one revision too few": Bug(
-        "scan_at", EventHistory._trimmed, "revision - oldest >=", "revision - oldest + 1 >="
+        "scan_at", EventHistory.prepare, "revision - oldest >=", "revision - oldest + 1 >="
     ),
     "a purge leaves the values in the history": Bug(
         "get_many_at", PurgeRequest.affects, "return ", "return False and "

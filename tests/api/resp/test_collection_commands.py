@@ -12,6 +12,7 @@ from vaultdb import limits
 from vaultdb.api.resp.datatypes import scanning
 from vaultdb.btree.tree import Tree
 from vaultdb.kv import hashes
+from vaultdb.versions import NEWEST
 
 run = test_execution.run
 MEMBERS = [b"%03d" % number for number in range(300)]
@@ -200,6 +201,16 @@ def test_a_range_that_is_too_large_for_a_reply_is_not_read(run, monkeypatch, kin
     run(scenario)
 
 
+def test_large_members_that_differ_only_at_their_end(run):
+    members = [(b"%02d" % number).rjust(300_000) for number in range(12)]
+
+    async def scenario(client):
+        assert [await client.ask("ZADD", "k", 1, member) for member in members] == [1] * 12
+        assert [(await client.ask("ZPOPMIN", "k"))[0] for _ in members] == members
+
+    run(scenario)
+
+
 def test_approximate_trimming_removes_whole_blocks(run):
     async def scenario(client):
         await fill(client, "stream")
@@ -218,6 +229,16 @@ def test_a_hash_is_json_up_to_the_threshold_and_a_tree_from_then_on(run, prefix)
         assert await client.ask(*prefix, "HSET", "k", "a", 2) == 1
         assert await ask(client, "HDEL k a; HGETALL k; TTL k; TYPE k") == [1, [b"b", b"1"], 99, b"hash"]
         assert "WRONGTYPE" in await client.ask("GET", "k")
+
+    run(scenario)
+
+
+def test_a_hash_stays_json_until_the_upgrade(run):
+    async def scenario(client):
+        client.node.backends.in_use, client.node.hash_bytes_max = NEWEST._replace(commands=6), 0
+        assert await client.ask("HSET", "k", "a", 1) == 1
+        assert "cluster upgrade" in await client.ask("HSET", "k", "b", "x" * limits.VALUE_BYTES_MAX)
+        assert await ask(client, "GET k; HRANDFIELD k") == [b'{"a":"1"}', b"a"]
 
     run(scenario)
 
