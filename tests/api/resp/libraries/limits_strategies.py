@@ -7,8 +7,8 @@ from limits.storage import storage_from_string
 from limits.strategies import FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCounterRateLimiter
 
 storage = storage_from_string(f"redis://127.0.0.1:{sys.argv[1]}/0")
-storage.reset()
 for strategy in (FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCounterRateLimiter):
+    storage.reset()
     limiter = strategy(storage)
     rate = parse("3/hour")
     print(strategy.__name__, [limiter.hit(rate, "desk") for _ in range(5)], limiter.test(rate, "desk"))
