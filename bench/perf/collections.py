@@ -110,7 +110,7 @@ async def send(port: int, requests: Iterable[_Request], depth: int) -> int:
     replies, rest, done = hiredis.Reader(), iter(requests), 0
     with closing(writer):
         while pipeline := list(islice(rest, depth)):
-            writer.write(b"".join(map(hiredis.pack_command, pipeline)))
+            writer.write(b"".join(map(hiredis.pack_command, pipeline)))  # type: ignore[arg-type]
             for request in pipeline:
                 while (reply := replies.gets()) is False:
                     replies.feed(await reader.read(1 << 16) or b"-the connection was closed\r\n")

@@ -149,7 +149,7 @@ class BlockedClients:
     async def _try(self, node: Node, waiter: Waiter) -> Reply:
         was_due, waiter.is_due, reply = waiter.is_due, False, None
         try:
-            (reply,) = await self._transactions.execute(node, waiter.session, [waiter.call], {}) or ()
+            (reply,) = await self._transactions.execute(node, waiter.session, [waiter.call], {}) or [None]
             return reply
         finally:
             # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
