@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from unittest.mock import Mock
@@ -83,7 +84,24 @@ async def credit(tx):
     tx.put("credit", 1)
 
 
+async def traced(*args, **kwargs):
+    await credit(*args, **kwargs)
+
+
+class Ledger:
+    def __init__(self, tx):
+        self.tx = tx
+
+    async def credit(self):
+        await credit(self.tx)
+
+
 UNFINISHED = {
+    "decorated helper": lambda tx, _: bool(traced(tx)),
+    "decorated helper with a keyword": lambda tx, _: bool(traced(tx=tx)),
+    "decorated task": lambda tx, _: bool(asyncio.ensure_future(traced(tx))),
+    "method": lambda tx, _: bool(Ledger(tx).credit()),
+    "returned method": lambda tx, _: [Ledger(tx).credit()],
     "get": lambda tx, _: bool(tx.get("a")),
     "get_many": lambda tx, _: tx.get_many(["a"]),
     "scan": lambda tx, _: tx.scan() is None,
@@ -123,6 +141,17 @@ def test_finished_and_unrelated_work_is_accepted(memory_node):
     assert [*run_async(memory_node, function)] == ["credit"]
 
 
+def test_a_task_that_merely_shares_an_object_with_the_function_is_accepted(memory_node, other):
+    async def function(tx, _):
+        ledger = Ledger(tx)
+        ledger.heartbeat = asyncio.create_task(asyncio.sleep(60, ledger))
+        ledger.other = asyncio.create_task(asyncio.sleep(60, weakref.proxy(Ledger(None))))  # A dead proxy raises.
+        await ledger.credit()
+
+    run_async(memory_node, function)
+    assert other.get("credit") == 1
+
+
 def test_only_seek_allows_an_entry_again(client):
     def book(tx, fill):
         tx.increment("position", fill.value)
@@ -145,6 +174,18 @@ def test_only_seek_allows_an_entry_again(client):
         consumer.seek(3)
         client.transact(book, next(consumer))
     assert client.get("position") == 126
+
+
+def test_tasks_that_activate_a_consumer_together_do_not_compete_for_its_lock(memory_node, other):
+    async def main():
+        async with AsyncClient(memory_node.address, codec=JSON) as client:
+            consumer = client.consume("t/", "c", ttl_s=3_600, wait_s=0)
+            entries = await asyncio.gather(anext(consumer), anext(consumer))
+            await consumer.close()
+            return entries
+
+    other.txn(then=map(Key("t/").append, (1, 2)))
+    assert {entry.value for entry in asyncio.run(main())} == {1, 2}
 
 
 def test_a_retry_is_not_overtaken_and_does_not_rewind_its_consumer(client, other):
@@ -200,6 +241,24 @@ def test_a_reader_finishes_although_each_run_reads_other_keys(client, other, cou
 
     other.put("n", 0)
     assert client.transact(function) == (1, {1})
+
+
+@pytest.mark.parametrize("scans", [False, True])
+@pytest.mark.parametrize("step", [1, 7_919])
+def test_a_reader_finishes_although_each_run_reads_another_key_without_history(client, other, step, scans):
+    jobs, runs = [f"jobs/{n * step % 1_000:03}/" for n in range(1_000)], itertools.count()
+    other.put_many({"head": 0} | {f"{job}size": n for n, job in enumerate(jobs)})
+
+    def function(tx):
+        head, run = tx.get("head"), next(runs)
+        assert run < 5
+        other.txn(then=[Key("head").increment(), Key(f"{jobs[run]}size").delete()])
+        return head, sum(one.value for one in tx.scan(jobs[head])) if scans else tx.get(f"{jobs[head]}size")
+
+    for _ in range(50):
+        other.put("age", 1)
+    head, size = client.transact(function)
+    assert head == size
 
 
 def test_a_function_that_keeps_losing_gives_up_its_turn(client, other):

@@ -407,8 +407,11 @@ class AsyncConsumer(BaseConsumer[V]):
     """The asyncio version of Consumer. It becomes active on entering `async with`, or else when it is first used."""
 
     def __init__(self, *arguments: Any) -> None:
+        import asyncio  # Programs with a blocking client do not load it.
+
         super().__init__(*arguments)
         self._held = AsyncExitStack()
+        self._activating = asyncio.Lock()
 
     async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
@@ -449,10 +452,11 @@ class AsyncConsumer(BaseConsumer[V]):
         raise StopAsyncIteration
 
     async def __aenter__(self) -> Self:
-        if not self._stored_revision and not self._is_closed:
-            await self._held.enter_async_context(self._client._keep_alive(self._activate()))
-            if self._is_closed:  # by another task, while this one waited for the lock
-                await self.close()
+        async with self._activating:
+            if not self._stored_revision and not self._is_closed:
+                await self._held.enter_async_context(self._client._keep_alive(self._activate()))
+                if self._is_closed:  # by another task, while this one waited for the lock
+                    await self.close()
         return self
 
     async def __aexit__(self, *_: object) -> None:

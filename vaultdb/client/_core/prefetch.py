@@ -18,7 +18,7 @@ from vaultdb.client._core.history import HistoryCalls
 from vaultdb.client._core.requests import Get, KeyRange, KeyState, ScanPage, Txn
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BYTES
-from vaultdb.errors import BadRequest, Compacted, NotFound, TooLarge
+from vaultdb.errors import BadRequest, Compacted, Forbidden, NotFound, TooLarge
 
 Row = tuple[str, bytes, int]
 MISSING = KeyState(None, 0)
@@ -86,7 +86,10 @@ def prefetch(
     scanned = []
     for page in pages:
         limit = page.limit and page.limit + _SPARE_ROWS
-        revision, rows = yield from scan(page._replace(limit=limit))
+        try:
+            revision, rows = yield from scan(page._replace(limit=limit))
+        except Forbidden:  # The range may be wider than the function's own reads.
+            continue
         low, high = _bounds(page.range)
         if len(rows) == limit:
             low, high = (encoded(rows[-1][0]), high) if page.reverse else (low, encoded(rows[-1][0]))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
+from os.path import commonprefix
 
 from vaultdb import limits
 from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
@@ -22,7 +23,7 @@ from vaultdb.errors import BadRequest, Compacted, CursorExpired, Forbidden, TooL
 _SINGLE_KEYS_MAX = 16
 """The most historical reads of keys in one run. Each makes a node search its history, so a retry is soon cheaper."""
 _SPANNED_KEYS_MAX = 10_000
-"""Several keys are read with one historical scan, if no more keys than this lie between them."""
+"""The most keys in a scan that replaces the reads of single keys."""
 _PREFETCHED_SCANS_MAX = 100
 _REVERSED_KEYS_MAX = 1_000
 """Historical scans run only forwards, so the client reverses the range, if it has no more keys than this."""
@@ -45,6 +46,8 @@ class ReadSet:
         self._prefetched = prefetched
         self._single_keys_left = _SINGLE_KEYS_MAX
         self._scans: list[ScanPage] = []
+        self._missed: Sequence[str] = ()
+        """The first and last key of the read that neither `prefetched` nor the history could serve."""
         self.keys: dict[str, KeyState] = {}
         self._ranges: dict[RangeState, list[Comparison]] = {}
 
@@ -64,7 +67,16 @@ class ReadSet:
         return {*spans, *(key for key in written if key in self.keys)}
 
     def prefetch(self, earlier: Sequence[ReadSet], revision: int) -> Steps[Prefetched]:
-        """Read again what this run and the `earlier` ones have read, all at one revision from `revision` on."""
+        """Read again what this run and the `earlier` ones have read, all at one revision from `revision` on.
+
+        A function that follows a moving pointer, such as the head of a queue, reads another key in each run. If the
+        history has lacked such keys twice, the keys around them are read too.
+        """
+        for key in self._missed:
+            if shared := [commonprefix([key, other]) for run in earlier for other in run._missed]:  # noqa: RUF071
+                prefix = max(shared, key=len)
+                span = KeyRange(prefix[:-1] if prefix[-1:].isalnum() else prefix)
+                self._scans.insert(0, ScanPage(span, limit=_SPANNED_KEYS_MAX))
         runs = [self, *reversed(earlier)]
         keys = [*{key: None for run in runs for key in run.keys}][: limits.COMMAND_OPERATIONS_MAX]
         scans = {(page.range, page.limit, page.reverse): page for run in runs for page in run._scans}
@@ -102,7 +114,7 @@ class ReadSet:
                 if len(rows) < _SPANNED_KEYS_MAX:
                     states = {row[0]: KeyState(*row[1:]) for row in rows}
                     return {key: states.get(key, MISSING) for key in keys}
-        self._prefetched = None
+        self._prefetched, self._missed = None, (min(keys), max(keys))
         return {}
 
     def scan(self, span: KeyRange, limit: int | None, reverse: bool) -> Steps[list[Row]]:
@@ -134,7 +146,7 @@ class ReadSet:
                 _, rows = yield from self._all_pages(past._replace(reverse=False, limit=_REVERSED_KEYS_MAX + 1))
                 if len(rows) <= _REVERSED_KEYS_MAX:
                     return rows[::-1][: first.limit]
-        self._prefetched = None
+            self._prefetched, self._missed = None, [*filter(None, first.range)]
         return (yield from self._current_rows(first))[1]
 
     def _current_rows(self, first: ScanPage) -> Steps[tuple[int, list[Row]]]:

@@ -20,8 +20,10 @@ from vaultdb.client._core.scopes import Scope
 from vaultdb.client.base import BaseClient
 
 _LAZY = (CoroutineType, GeneratorType, AsyncGeneratorType, map, filter)
-_WRAPPERS = (*_LAZY, CellType, MethodType, partial)
+_WRAPPERS = (*_LAZY, CellType, FunctionType, MethodType, partial)
 _DEPTH_MAX = 4
+_ARGUMENTS_MAX = 32
+"""A longer tuple is taken for data, and not for the `*args` of a decorator."""
 _examined: WeakSet[Any] = WeakSet()
 """Each task is examined once, because a program may have thousands."""
 
@@ -36,13 +38,20 @@ def _referents(value: object, depth: int = _DEPTH_MAX) -> Iterator[object]:
     """Yield the arguments and variables of a coroutine or iterator, and of those that it wraps."""
     for one in (value.__closure__ or ()) if type(value) is FunctionType else gc.get_referents(value):
         yield one
-        is_arguments = type(one) is tuple and type(value) is partial
-        if depth and (type(one) in _WRAPPERS or type(one) is FunctionType or is_arguments):
+        if depth and (type(one) in _WRAPPERS or (type(one) is tuple and len(one) <= _ARGUMENTS_MAX)):
             yield from _referents(one, depth - 1)
 
 
-def _scopes_in(value: object) -> set[Scope]:
-    return {one._scope for one in _referents(value) if isinstance(one, ScopeHolder)}
+def _scopes_in(work: object, *, is_unawaited: bool = False) -> set[Scope]:
+    """Return the scopes of the transactions that `work` refers to. Those in attributes and keyword arguments count only
+    for a coroutine that was not awaited, because an unrelated task may share an object with the function.
+    """
+    found: list[Any] = [*_referents(work)]
+    if is_unawaited:
+        members = gc.get_referents(*(one for one in found if type(one) is not FunctionType))
+        found += members + gc.get_referents(*(one for one in members if type(one) is dict))
+    # `isinstance` would evaluate lazy proxies, such as Flask's `request`.
+    return {one._scope for one in found if issubclass(type(one), ScopeHolder)}
 
 
 def _name(work: object) -> str:
@@ -52,7 +61,8 @@ def _name(work: object) -> str:
 def in_result(scope: Scope, result: Any) -> list[str]:
     """Return the names of the coroutines and iterators in a function's result that still use its transaction."""
     items: Iterable[Any] = result.values() if type(result) is dict else result if type(result) in (list, tuple) else ()
-    return [_name(one) for one in (result, *items) if type(one) in _LAZY and scope in _scopes_in(one)]
+    lazy = [one for one in (result, *items) if type(one) in _LAZY]
+    return [_name(one) for one in lazy if scope in _scopes_in(one, is_unawaited=type(one) is CoroutineType)]
 
 
 def in_tasks(scope: Scope) -> list[str]:
@@ -81,10 +91,10 @@ def track_dropped_coroutines() -> None:
 
     def record(coroutine: object) -> None:
         try:
-            for one in _referents(coroutine) if innermost() is not None else ():
-                if isinstance(one, ScopeHolder):
-                    one._scope.unfinished.append(_name(coroutine))
-                elif isinstance(one, BaseClient) and (scope := scopes.running(one._calls.executor)):
+            if innermost() is not None:
+                clients = [one for one in _referents(coroutine) if isinstance(one, BaseClient)]
+                running = [scopes.running(client._calls.executor) for client in clients]
+                for scope in _scopes_in(coroutine, is_unawaited=True).union(filter(None, running)):
                     scope.unfinished.append(_name(coroutine))
         finally:
             warn(coroutine)
