@@ -178,6 +178,8 @@ class ApiProcess:
     def close(self) -> None:
         """Fail the remaining requests and release all resources. The event loop must have stopped."""
         self._ticker.cancel()
+        if self._guard is not None:
+            self._guard.close()
         self._end_requests()
         self._gateway.backups.close()
         self._context.destroy(linger=0)

@@ -39,7 +39,7 @@ from vaultdb.api.http.server import wsgi
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.cluster.view import probe_node
 from vaultdb.config import LoggingSettings
-from vaultdb.errors import ConfigInvalid, Rejected
+from vaultdb.errors import ConfigInvalid, Conflict, Rejected, Unavailable
 from vaultdb.health.status_client import StatusClient
 from vaultdb.net import tokens
 from vaultdb.runtime import logs
@@ -180,16 +180,52 @@ def test_a_view_of_the_api_keeps_its_status_in_a_plain_decorator() -> None:
     asyncio.run(scenario())
 
 
-def test_public_and_class_based_views_keep_the_promises_of_the_manual() -> None:
+def test_another_site_may_post_to_a_public_route_with_a_warning() -> None:
+    """Single sign-on returns to an application in this way."""
+
+    async def scenario() -> None:
+        node = extended(lambda app: app.post("/login")(requires(PUBLIC)(lambda: "")))
+        assert [(await node.ask("POST /login", Origin=SITE)).status for _ in range(2)] == [200, 200]
+
+    with capture_logs() as lines:
+        asyncio.run(scenario())
+    assert [line["route"] for line in lines if "another site" in line["event"]] == ["/login"]
+
+
+@pytest.mark.parametrize("error", [Conflict("the order has changed"), Unavailable("there is no leader")])
+def test_teardown_functions_get_a_vault_error_that_ends_a_view(error) -> None:
+    torn_down, reported = [], []
+
+    def init_app(app: flask.Flask) -> None:
+        app.teardown_request(torn_down.append)
+        app.teardown_appcontext(torn_down.append)
+        app.register_error_handler(500, lambda _: ("a crash", 500))
+        flask.got_request_exception.connect(lambda _, exception: reported.append(exception), app, weak=False)
+
+        @app.get("/book")
+        def book() -> str:
+            if "abort" in flask.request.args:
+                flask.abort(409)
+            raise error
+
+    with MemoryNode() as node:
+        http = node.create_app(init_app).test_client()
+        statuses = [http.get(path).status_code for path in ("/book", "/book?abort", "/key/missing")]
+    assert statuses == [error.http_status, 409, 404]
+    assert torn_down == [error] * 2 + [None] * 4
+    assert reported == [error] * (error.http_status >= 500)
+
+
+def test_class_based_views_keep_the_promises_of_the_manual() -> None:
     class Halt(MethodView):
-        @requires(PUBLIC)
         @audited("halted")
         async def post(self) -> str:
             return ""
 
     async def scenario() -> None:
         node = extended(lambda app: app.add_url_rule("/halt", view_func=Halt.as_view("halt")))
-        assert [(await node.ask("POST /halt", **headers)).status for headers in ({}, {"Origin": SITE})] == [200, 403]
+        replies = [await node.ask("POST /halt", ROOT, **headers) for headers in ({}, {"Origin": SITE})]
+        assert [reply.status for reply in replies] == [200, 403]
 
     logs.configure(LoggingSettings(level="info"))
     with capture_logs() as lines:

@@ -2,6 +2,7 @@
 
 loading.py     calls them, and gives the application their folders
 scope.py       keeps their hooks away from the built-in routes
+views.py       reports the errors of their views, and other sites' writes to those
 loop_guard.py  keeps their mistakes on the event loop from ending the process
 """
 

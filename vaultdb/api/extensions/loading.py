@@ -12,6 +12,7 @@ from pathlib import Path
 import flask
 from werkzeug.routing import Map
 
+from vaultdb.api.extensions.views import report_vault_errors
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ConfigInvalid
 from vaultdb.runtime.logs import logger
@@ -33,6 +34,7 @@ def instance_dir_of(node: NodeConfig) -> Path:
 def load_extensions(app: flask.Flask, extensions: Sequence[Extension]) -> None:
     """Pass the application, which has only its built-in routes, to each function. Raises ConfigInvalid."""
     built_in = Map([rule.empty() for rule in app.url_map.iter_rules()], converters=app.url_map.converters)
+    report_vault_errors(app)
     has_files = False
     for number, extension in enumerate(extensions):
         with _reporting_failure(extension):

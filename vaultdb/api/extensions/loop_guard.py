@@ -13,6 +13,10 @@ from vaultdb.runtime.logs import logger
 
 _CALLERS = ("vaultdb.api.http.app", "vaultdb.api.http.server.wsgi", "vaultdb.api.http.server.greenlets", __package__)
 """The modules and packages that call the code of extensions."""
+_ALARMS = 4
+"""A task is interrupted when this many alarms in a row find it running. One alone may follow a pause of the process."""
+_INTERRUPTIONS_MAX = 3
+"""A task that keeps catching the exception is left to the supervisor."""
 
 
 class BlockingGuard:
@@ -26,18 +30,29 @@ class BlockingGuard:
         self._loop = loop
         self._timeout_s = 0.8 * silence_timeout_ms / 1000
         self._heartbeat = heartbeat
+        self._task: object = None
+        self._alarms = 0
         signal.signal(signal.SIGALRM, self._on_alarm)
 
     def postpone(self) -> None:
         """Restart the timer. Call this with every heartbeat."""
-        signal.setitimer(signal.ITIMER_REAL, self._timeout_s)
+        self._task = None
+        signal.setitimer(signal.ITIMER_REAL, self._timeout_s / _ALARMS, self._timeout_s / _ALARMS)
+
+    def close(self) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0)
 
     def _on_alarm(self, _number: int, frame: FrameType | None) -> None:
-        modules = (_module_of(one) for one, _ in traceback.walk_stack(frame))
+        modules = [_module_of(one) for one, _ in traceback.walk_stack(frame)]
         innermost = next((name for name in modules if name.startswith("vaultdb.api.")), "")
-        if asyncio.current_task(self._loop) and innermost.startswith(_CALLERS):  # Never interrupt the node's own work.
-            self._heartbeat()
-            self.postpone()
+        task = asyncio.current_task(self._loop)
+        if task is None or not innermost.startswith(_CALLERS) or innermost == modules[0]:
+            return  # Never interrupt the node's own work.
+        self._task, self._alarms = task, self._alarms + 1 if task is self._task else 1
+        if self._alarms > _ALARMS * _INTERRUPTIONS_MAX:
+            return
+        self._heartbeat()
+        if self._alarms % _ALARMS == 0:
             raise RuntimeError(
                 f"this code blocked the node's event loop for {self._timeout_s:g} s; make blocking calls, such as those"
                 " of a Client, only in requests for plain `def` views"

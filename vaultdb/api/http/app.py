@@ -19,6 +19,7 @@ from werkzeug.routing import BaseConverter
 from vaultdb import errors, limits
 from vaultdb.api.auth.admin_audit import AdminAudit
 from vaultdb.api.extensions.loading import Extension, load_extensions
+from vaultdb.api.extensions.views import warn_of_cross_site_write
 from vaultdb.api.http import openapi
 from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, marker_of, rights_of
 from vaultdb.api.http.blueprints import archiver, cluster, docs, history, keys, leases, node, ranges, tokens
@@ -119,13 +120,18 @@ class ApiFlask(LoopFlask):
             result = view(**arguments) if self.is_plain(rule.endpoint) else wait_for(view(**arguments))
             status = route.signature.reply.status
             return self.make_response(responses.document(result, status) if isinstance(result, dict) else result)
-        dispatch = super().dispatch_request
         if call is not None:
-            if method not in ("GET", "HEAD", "OPTIONS"):
-                checks.reject_cross_site(raw_headers())
+            try:
+                if method not in ("GET", "HEAD", "OPTIONS"):
+                    checks.reject_cross_site(raw_headers())
+            except errors.Forbidden:
+                if PUBLIC not in rights:
+                    raise
+                warn_of_cross_site_write()
             call.read_body(limits.HTTP_BODY_BYTES_MAX)  # A task that the view starts could not wait for it.
-            if is_on_loop and self.is_plain(rule.endpoint):  # Middleware has changed the route.
-                return wait_for(call.handler.in_thread(lambda _: dispatch()))
+        dispatch, g.reached_extension_view = super().dispatch_request, True
+        if call is not None and is_on_loop and self.is_plain(rule.endpoint):  # Middleware has changed the route.
+            return wait_for(call.handler.in_thread(lambda _: dispatch()))
         return dispatch()
 
     def make_response(self, rv: ResponseReturnValue | HttpResponse) -> flask.Response:
