@@ -216,6 +216,19 @@ def test_teardown_functions_get_a_vault_error_that_ends_a_view(error) -> None:
     assert reported == [error] * (error.http_status >= 500)
 
 
+def test_a_handler_for_all_exceptions_gets_the_vault_errors_of_the_extension_only() -> None:
+    def init_app(app: flask.Flask) -> None:
+        app.register_error_handler(Exception, lambda _: ("sorry", 418))
+
+        @app.get("/book")
+        def book() -> str:
+            raise Conflict("the order has changed")
+
+    with MemoryNode() as node:
+        http = node.create_app(init_app).test_client()
+        assert [http.get(path).status_code for path in ("/book", "/keys?limit=x")] == [418, 400]
+
+
 def test_class_based_views_keep_the_promises_of_the_manual() -> None:
     class Halt(MethodView):
         @audited("halted")

@@ -25,11 +25,14 @@ def report_vault_errors(app: flask.Flask) -> None:
     """Pass a VaultError that ends an extension's view to the teardown functions, which might otherwise commit half of
     the view's work. Flask counts it as handled, because the API's handler gives it a status.
     """
-    respond = app.error_handler_spec[None][None][VaultError]
+    handlers = app.error_handler_spec[None][None]
+    respond = handlers[VaultError]
 
     @app.errorhandler(VaultError)
     def record(error: VaultError) -> Any:
         if "reached_extension_view" in g:
+            if Exception in handlers:  # The API's handler must not hide the extension's own.
+                return app.ensure_sync(handlers[Exception])(error)
             g.uncaught_vault_error = error
             if error.http_status >= 500:
                 flask.got_request_exception.send(app, _async_wrapper=app.ensure_sync, exception=error)
