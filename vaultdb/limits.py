@@ -91,6 +91,8 @@ REDIS_UNREAD_BYTES_MAX = 8 * MIB
 """The size of the messages that a subscriber has not read yet. Beyond it, the subscriber is disconnected."""
 REDIS_ANSWER_BYTES_MAX = 32 * MIB
 """The total size of the values in the reply to one command."""
+UNSUPPORTED_COMMANDS_MAX = 32
+"""The number of pairs of an unsupported Redis command and its client that a node remembers."""
 COLLECTION_CHANGE_BYTES_MAX = 64 * MIB
 """The total size of the pages of collections that one command, transaction or script writes."""
 COLLECTION_WRITE_READ_BYTES_MAX = 128 * MIB

@@ -214,6 +214,13 @@ groups:
           summary: "Disk syncs on {{ $labels.member }} are slow; this delays every write while it is the leader"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
+      - alert: VaultDBUnsupportedCommands
+        expr: increase(vaultdb_redis_unsupported_total[10m]) > 0
+        labels: {severity: warning, code: unsupported_commands}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} send unsupported Redis commands; `vaultdb status` names them"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
       - alert: VaultDBSlowWrites
         expr: vaultdb_finding{code="slow_writes"}
         for: 1m

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from vaultdb.health.findings import SEVERITIES, Finding, Severity
 from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
-from vaultdb.health.rules import archive, availability, machines, members, standby
+from vaultdb.health.rules import archive, availability, clients, machines, members, standby
 
 _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = (
     *availability.RULES,
@@ -18,6 +18,7 @@ _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = 
 _NODE_RULES: tuple[Callable[[ClusterObservation, NodeObservation], Iterator[Finding]], ...] = (
     *members.RULES,
     *machines.RULES,
+    *clients.RULES,
 )
 
 FAULT_CODES = frozenset(

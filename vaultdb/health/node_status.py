@@ -103,6 +103,7 @@ class NodeStatus:
         self.api_incarnation, self.time_ms, self.connections = api.incarnation, api.time_ms, api.connections
         self.machine = api.machine or MachineInfo.from_json({})
         self.writes_total, self.reads_total, self.local_reads = api.writes_total, api.reads_total, api.local_reads
+        self.unsupported_commands = api.redis.unsupported if api.redis else ()
         self.refusals_total = api.unserved_total
         self.errors_total = None if (requests := api.requests_total) is None else requests.failed + requests.unknown
 

@@ -343,6 +343,15 @@ class TokenTotals(_Part):
     refused_total: Count = _field("The number of requests that exceeded a limit or could not be served.", 0)
 
 
+class UnsupportedCommand(_Part):
+    """A Redis command that VaultDB lacks, and a client that has sent it."""
+
+    command: str = _field("The name of the command.", "")
+    client: str = _field("The client's token, or else its name and address.", "")
+    count: Count = _field("How often the client has sent it.", 0)
+    age_ms: Count = _field("The time since the client last sent it.", 0)
+
+
 class RedisStatus(_Part):
     """The Redis port."""
 
@@ -350,6 +359,8 @@ class RedisStatus(_Part):
     fault: str | None = _field("Why the port could not be opened.")
     connections: Count = _field("The number of open connections.", 0)
     commands_total: Count = _field("The number of commands received.", 0)
+    unsupported_total: Count = _field("The number of unsupported commands, excluding the probes of libraries.", 0)
+    unsupported: tuple[UnsupportedCommand, ...] = _field("The latest unsupported commands, the most recent first.", ())
     requests_total: Outcomes | Absent = None
 
 

@@ -90,13 +90,14 @@ class BothServers:
 def test_random_commands(run, redis_port, monkeypatch, kind, seed):
     use_tiny_pages(monkeypatch)
     rng, protocol = random.Random(seed), 2 + seed % 2
+    database = 7 * ((seed + len(kind)) % 2)
     generator = Generator(rng, TEMPLATES if kind == "mixed" else [kind])
 
     async def scenario(client):
         client.node.hash_bytes_max = 150
         with closing(Wire(redis_port)) as wire, wire.socket.makefile("rb") as replies:
             both = BothServers(client, wire, replies)
-            await both.ask([("HELLO", protocol), ("FLUSHALL",), ("SET", "text", "x")])
+            await both.ask([("HELLO", protocol), ("FLUSHALL",), ("SELECT", database), ("SET", "text", "x")])
             for _ in range(500):
                 requests = [generator.request()]
                 while requests[-1][0] != b"SPOP" and rng.random() < 0.75:

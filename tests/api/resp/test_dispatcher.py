@@ -319,9 +319,9 @@ def test_the_database_is_the_read_level() -> None:
         await client.ask(("SET", "a", 1))
         await client.ask(("GET", "a"), ("WATCH", "a"), ("GET", "a"), ("MGET", "a", "b"))
         assert client.node.levels == [ConsistencyLevel("session", min_revision=1)] + [LINEARIZABLE] * 3
-        assert await client.ask(("SELECT", 3), ("FLUSHDB",)) == [
+        assert await client.ask(("SELECT", 16), ("FLUSHDB",)) == [
             "-ERR DB index is out of range",
-            "-ERR flushing is allowed only in database 0, because all databases share the same keys",
+            "-ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0",
         ]
 
     scenario(run)

@@ -19,9 +19,9 @@ from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.model.watches import ChangesReply
+from vaultdb.api.resp.databases import SHARED_DATABASES
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub import subscriber_counts
-from vaultdb.api.resp.session import DATABASES
 from vaultdb.errors import Forbidden
 
 
@@ -182,7 +182,7 @@ def test_notifications_of_keys() -> None:
     scenario(run)
 
 
-@pytest.mark.parametrize("database", range(len(DATABASES)))
+@pytest.mark.parametrize("database", SHARED_DATABASES)
 def test_notifications_arrive_in_every_database(database: int) -> None:
     """A pattern that matches the channels of all databases gets each notification once."""
 
@@ -202,7 +202,7 @@ def test_notifications_arrive_in_every_database(database: int) -> None:
     scenario(run)
 
 
-@pytest.mark.parametrize("database", range(len(DATABASES)))
+@pytest.mark.parametrize("database", SHARED_DATABASES)
 def test_notifications_need_the_right_to_read_their_keys(database: int) -> None:
     login = RedisLogin(cast(Authenticator, None), ClientTable().connect(""))
     login.principal = cast(Principal, SimpleNamespace(rights=Rights(read=(b"own:",))))

@@ -48,7 +48,7 @@ def test_ordinary_use(client: redis.Redis) -> None:
     assert client.mget("a", "b", "none") == ["2.5", "x", None]
     assert sorted(client.scan_iter("*", count=1)) == ["a", "b", "c"]
     assert client.type("a") == "string"
-    assert client.config_get("data*") == {"databases": "3"}
+    assert client.config_get("data*") == {"databases": "16"}
     assert client.info()["role"] == "master"
     with pytest.raises(redis.ResponseError, match="value is not an integer"):
         client.incr("b")

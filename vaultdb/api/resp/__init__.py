@@ -17,6 +17,8 @@ GET and SET translate to a single read or write (plans.py), so they need no tran
     datatypes/                           how lists, sets, sorted sets and streams use the trees of vaultdb/btree
     lua/, pubsub/                        scripts; messages and keyspace notifications
     merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
+    databases.py, prefixing.py           the databases of SELECT, and the commands of those that have a key prefix
+    unsupported.py                       counts unsupported commands
     long_replies.py                      encodes replies with many elements in time slices
     sentinel.py                          directs Sentinel clients to a node that works
     server.py                            the listening sockets

@@ -25,6 +25,7 @@ from typing import Any
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.databases import warn_if_shared
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Reply, error_reply, wrong_arity
 from vaultdb.api.resp.session import RedisSession
@@ -171,13 +172,18 @@ class KeyCommand(RedisCommand):
         assert plan is not None, "internal error: the command has neither a handler nor a plan"
         return buffer.execute_plan(plan)
 
-    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:  # noqa: ARG002
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
         if self.group == NATIVE_GROUP:
             raise self._not_in_multi()
         plan = _no_plan if self.plan is None else partial(self.plan, arguments)
         request = [self.name.encode(), *arguments]
         keys, execute = self.keys_of(arguments), partial(self.execute, arguments)
-        return CommandCall(keys, self.writes, plan, execute, request, is_for_collections=self.is_for_collections)
+        database = session.key_database
+        if database and self.writes and self.is_for_collections:
+            warn_if_shared(database)
+        return CommandCall(
+            keys, self.writes, plan, execute, request, is_for_collections=self.is_for_collections, database=database
+        )
 
     def for_scripts(self) -> KeyCommand | None:
         return None if self.group == NATIVE_GROUP else self

@@ -14,9 +14,10 @@ from typing import cast
 from vaultdb import limits
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.model.levels import STALE, ConsistencyLevel
+from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import UnrestrictedNode
 from vaultdb.api.resp.blocking import BlockedClients
+from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
@@ -28,8 +29,9 @@ from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
 from vaultdb.api.resp.sentinel import Member, Sentinel
-from vaultdb.api.resp.session import DATABASES, RedisServerIdentity, RedisSession
+from vaultdb.api.resp.session import RedisServerIdentity, RedisSession
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
+from vaultdb.api.resp.unsupported import UnsupportedCommands
 from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
 from vaultdb.net import hosts
@@ -77,6 +79,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         script_process = ScriptProcess(identity.name)
         self.transactions = TxnCoordinator(node, broker, ScriptStore(node, script_process.check), script_process)
         self.blocked_clients = BlockedClients(node, self.transactions)
+        self.unsupported = UnsupportedCommands()
         self.accepted = 0
         self.started_ns = monotonic_ns()
 
@@ -97,7 +100,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
     def disconnect_clients(self) -> None:
         """Close all connections except those that have selected stale reads, which work without a quorum."""
         for connection in list(self.open):
-            if DATABASES[connection.dispatcher.session.database] != STALE.name:
+            if connection.dispatcher.session.database != STALE_DATABASE:
                 connection.disconnect()
 
     def kill(self, client_ids: Collection[int]) -> None:

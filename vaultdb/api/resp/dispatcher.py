@@ -33,7 +33,7 @@ from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.blocking import CANCELLED, Waiter
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
-from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, lookup_command
+from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, in_database, lookup_command
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.long_replies import encode_in_slices, is_long
 from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
@@ -203,7 +203,7 @@ class CommandDispatcher:
         """Execute a request or add it to the batch. Return False if it must wait until the batch has been answered."""
         session, command = self.session, None
         try:
-            command = lookup_command(request)
+            command = lookup_command(request, session.key_database)
             if not is_unrestricted:
                 self._check_allowed(command)
             arguments = (
@@ -367,6 +367,8 @@ class CommandDispatcher:
         else:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
+                if self._node is not None:
+                    session.server.unsupported.observe(reply, self._load)
         self._send(data)
 
     def _resume(self) -> None:
@@ -393,7 +395,7 @@ class CommandDispatcher:
         with contextlib.suppress(CommandError, HttpOnRedisPort, IndexError):
             command = lookup_command(request)
             request = request[_WRAPPER_WORDS.get(command.name, 0) :]
-            command = lookup_command(request)
+            command = lookup_command(request, self.session.key_database)
             name, keys = command.name.upper(), command.keys_of(request[1:])
         duration_ns = monotonic_ns() - self._started_ns
         self._slow_log.add(self._load, REDIS, name, keys[0] if keys else b"", status, duration_ns)
@@ -477,6 +479,8 @@ class CommandDispatcher:
             keys.append(request[1])
         if not keys:
             return False
+        if prefix := self.session.key_prefix:
+            keys = [prefix + key for key in keys]
         level = self.session.level
         values = node.read_cached(keys, level)
         if values is not None:
@@ -530,6 +534,8 @@ class CommandDispatcher:
         ):
             return False
         try:
+            if self.session.database:
+                command = in_database(command.name, self.session.database)
             arguments = request[1:] if login is None else login.scope_arguments(command.name, request[1:])
             plan = None if command.plan is None else command.plan(arguments)
             if isinstance(plan, WritePlan):

@@ -9,6 +9,7 @@ from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rate_limits import limit_error
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.node import Node
+from vaultdb.api.resp.databases import PREFIXES
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.api.resp.replies import CommandError
@@ -16,11 +17,12 @@ from vaultdb.errors import Busy, Unauthorized
 
 NOTIFICATION_PREFIX = b"__key"
 """The prefix of the channels of keyspace notifications."""
-KEYSPACE = (b"__keyspace@0__:", b"__keyspace@1__:", b"__keyspace@2__:")
-KEYEVENT = (b"__keyevent@0__:", b"__keyevent@1__:", b"__keyevent@2__:")
+KEYSPACE = tuple(b"__keyspace@%d__:" % number for number in range(len(PREFIXES)))
+KEYEVENT = tuple(b"__keyevent@%d__:" % number for number in range(len(PREFIXES)))
 """The prefixes of the notification channels in each database. A key follows KEYSPACE, and an event name follows
 KEYEVENT.
 """
+_KEY_PREFIXES = dict(zip(KEYSPACE + KEYEVENT, PREFIXES * 2, strict=True))
 _DEFAULT_USER = b"default"
 WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 
@@ -91,7 +93,8 @@ class RedisLogin:
         """
         key = GlobPattern(name).prefix if is_pattern else name
         if key.startswith(NOTIFICATION_PREFIX):
-            key = key.partition(b":")[2] if key.startswith(KEYSPACE) else b""
+            head, colon, rest = key.partition(b":")
+            key = _KEY_PREFIXES.get(head + colon, b"") + (rest if key.startswith(KEYSPACE) else b"")
         assert self.principal is not None, "internal error: a subscription was accepted before login"
         if name not in SENTINEL_CHANNELS:
             self.principal.rights.check_read(key)

@@ -6,7 +6,7 @@ from collections import deque
 
 from vaultdb import limits
 from vaultdb.api.resp.command import KeyCommand, RedisCommand
-from vaultdb.api.resp.commands import COMMANDS
+from vaultdb.api.resp.commands import COMMANDS, in_database
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import KEYS_MAX
 from vaultdb.api.resp.session import RedisSession
@@ -48,7 +48,7 @@ def _mergeable_call(
     if command is None or not is_mergeable(command) or not command.accepts(len(request)):
         return None
     try:
-        call = command.bind(session, request[1:])
+        call = in_database(command.name, session.key_database).bind(session, request[1:])
         if not first.writes:
             return None if call.writes or len(keys) + len(call.keys) > KEYS_MAX else call
         if call.writes and call.plan() is None:

@@ -120,5 +120,7 @@ class RedisServer:
             "fault": self._listen_error,
             "connections": len(self._connections.open),
             "commands_total": self._connections.commands_total,
+            "unsupported_total": self._connections.unsupported.total,
+            "unsupported": self._connections.unsupported.status(),
             "requests_total": {name: getattr(self._connections.counters.redis, name) for name in OUTCOMES},
         }

@@ -10,8 +10,8 @@ from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
-from vaultdb.api.resp.arguments import parse_integer
 from vaultdb.api.resp.blocking import BlockedClients, Waiter
+from vaultdb.api.resp.databases import PREFIXES, SESSION_DATABASE, STALE_DATABASE
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
@@ -19,6 +19,7 @@ from vaultdb.api.resp.replies import CommandError, Reply
 from vaultdb.api.resp.sentinel import Sentinel
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
+from vaultdb.api.resp.unsupported import UnsupportedCommands
 from vaultdb.api.resp.writer import ConnectionWatches
 from vaultdb.net import hosts
 from vaultdb.net.tls import Trust
@@ -27,18 +28,6 @@ from vaultdb.runtime.clock import monotonic_ns
 REDIS_VERSION = "7.0.0"
 """The version of Redis whose replies are imitated. Clients use it to decide which commands they may send."""
 SUPPRESS_ALL = -1
-DATABASES = ("linearizable", "session", "stale")
-"""The consistency level of reads in each Redis database, by the number given to SELECT. All databases have the same
-keys.
-"""
-
-
-def parse_database(text: bytes) -> int:
-    """Parse the number of a database. Raises CommandError."""
-    number = parse_integer(text)
-    if not 0 <= number < len(DATABASES):
-        raise CommandError("ERR DB index is out of range")
-    return number
 
 
 class RedisServerIdentity(NamedTuple):
@@ -64,6 +53,7 @@ class RedisServerState(Protocol):
     transactions: TxnCoordinator
     blocked_clients: BlockedClients
     counters: ApiCounters
+    unsupported: UnsupportedCommands
     connections_max: int
     accepted: int
     started_ns: int
@@ -100,6 +90,8 @@ class RedisSession:
     started_ns: int = field(default_factory=monotonic_ns)
     protocol: int = 2
     database: int = 0
+    key_database: int = 0
+    """The database whose keys the next command names. It differs from `database` after a SELECT inside MULTI."""
     name: bytes = b""
     revision: int = 0
     """The revision of this connection's last write."""
@@ -128,6 +120,10 @@ class RedisSession:
         return self.waiter is not None and self.waiter.blocked is not None
 
     @property
+    def key_prefix(self) -> bytes:
+        return PREFIXES[self.key_database]
+
+    @property
     def local_address(self) -> str:
         return hosts.with_port(self.local_host, self.server.identity.port)
 
@@ -143,11 +139,11 @@ class RedisSession:
     @property
     def level(self) -> ConsistencyLevel:
         """The consistency level of this connection's reads."""
-        if self.database == 0 or self.watched:
+        if self.database not in (SESSION_DATABASE, STALE_DATABASE) or self.watched:
             return LINEARIZABLE
         return (
             STALE
-            if self.database == 2 or not self.revision
+            if self.database == STALE_DATABASE or not self.revision
             else ConsistencyLevel("session", min_revision=self.revision)
         )
 
@@ -156,13 +152,13 @@ class RedisSession:
         """The level for lists, sets, sorted sets and streams. Programs that keep those in database 1 use connection
         pools, and must see the writes of their other connections.
         """
-        return LINEARIZABLE if self.database == 1 else self.level
+        return LINEARIZABLE if self.database == SESSION_DATABASE else self.level
 
     @property
     def fast_get_level(self) -> ConsistencyLevel | None:
         """The read level for the fast path of GETs, or None if the session's state rules out that path."""
         is_special = self.queue is not None or self.subscriber.count or self.replies_to_suppress or self.has_quit
-        return None if is_special else self.level
+        return None if is_special or PREFIXES[self.database] else self.level
 
     def unsuppressed(self, replies: list[Reply]) -> list[Reply]:
         """Return the replies that CLIENT REPLY has not switched off, and count down the suppressed ones."""
@@ -182,6 +178,7 @@ class RedisSession:
 
     def end_transaction(self) -> None:
         self.queue = None
+        self.key_database = self.database
         self.queue_bytes = 0
         self.has_queue_error = False
         self.watched.clear()
@@ -191,7 +188,7 @@ class RedisSession:
         self.end_transaction()
         self.subscriber.unsubscribe_all()
         self.watches.end_all()
-        self.protocol, self.database, self.replies_to_suppress = 2, 0, 0
+        self.protocol, self.database, self.key_database, self.replies_to_suppress = 2, 0, 0, 0
         self.rename(b"")
         if self.login is not None:
             self.login.log_out()

@@ -125,6 +125,7 @@ METRIC_FIELDS = (
     MetricField("vaultdb_connections", "api.connections", "Open HTTP connections."),
     MetricField("vaultdb_redis_connections", "api.redis.connections", "Open Redis protocol connections."),
     MetricField("vaultdb_redis_commands_total", "api.redis.commands_total", "Redis protocol commands processed."),
+    MetricField("vaultdb_redis_unsupported_total", "api.redis.unsupported_total", "Unsupported Redis commands."),
     MetricField("vaultdb_outbox_bytes", "api.outbox_bytes", "The size of the writes that are waiting for a result."),
     MetricField("vaultdb_time_seconds", "api.time_ms", "This node's clock, in Unix time.", _MS),
 )  # fmt: skip

@@ -3,6 +3,7 @@
     availability   rules about the whole cluster: quorum, leader, diverged data
     members        rules about one node: down, not ready, behind, restarting
     machines       rules about a node's environment: disk, links, clock, certificates, tokens, backups
+    clients        rules about what a node's clients do
     standby        rules about spares, and learners that could replace a voter
     archive        rules about the archive: lag, bases, restore checks, gaps
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import cache, partial
+
 from vaultdb.api.resp.arguments import shown
-from vaultdb.api.resp.command import RedisCommand
+from vaultdb.api.resp.command import NATIVE_GROUP, KeyCommand, RedisCommand
 from vaultdb.api.resp.commands import (
     clients,
     connection,
@@ -28,8 +30,10 @@ from vaultdb.api.resp.commands import (
     transactions,
 )
 from vaultdb.api.resp.commands.introspection import introspection_command
+from vaultdb.api.resp.databases import PREFIXES
 from vaultdb.api.resp.native import reads, watches, writes
 from vaultdb.api.resp.native.exactly_once import exactly_once_commands
+from vaultdb.api.resp.prefixing import with_prefix
 from vaultdb.api.resp.replies import CommandError, wrong_arity
 
 _FAMILIES = (
@@ -43,6 +47,7 @@ COMMANDS: dict[bytes, RedisCommand] = {
 COMMANDS[b"COMMAND"] = introspection_command(COMMANDS)
 
 _SHOWN_BYTES = 128
+_KEYLESS_NATIVE = ("vault.cluster", "vault.leader", "vault.session", "vault.unwatch")
 _HTTP_WORDS = (b"POST", b"HOST:")
 
 
@@ -50,8 +55,8 @@ class HttpOnRedisPort(Exception):
     """The request is HTTP. A web page may have sent it, so its lines must not be executed as commands."""
 
 
-def lookup_command(request: list[bytes]) -> RedisCommand:
-    """Return the command that a request names.
+def lookup_command(request: list[bytes], database: int = 0) -> RedisCommand:
+    """Return the command that a request names, in its form for this database.
 
     Raises CommandError, with the message of Redis, for an unknown name or a wrong number of arguments, and
     HttpOnRedisPort for an HTTP request.
@@ -73,7 +78,25 @@ def lookup_command(request: list[bytes]) -> RedisCommand:
         raise wrong_arity(command.name)
     if command.subcommands is not None and command.is_for_collections:
         command.subcommands.lookup(request[1:])
-    return command
+    return in_database(command.name, database) if database else command
+
+
+@cache
+def in_database(name: str, database: int) -> RedisCommand:
+    """Return the form of a command that works on the keys of a database. Raises CommandError if there is none.
+
+    Scripts and NodeCommands have only one form, and take the prefix from their session.
+    """
+    command, prefix = COMMANDS[name.upper().encode()], PREFIXES[database]
+    if prefix and command.group == NATIVE_GROUP and name not in _KEYLESS_NATIVE:
+        for wrapper in exactly_once_commands(partial(lookup_command, database=database)):
+            if wrapper.name == name:
+                return wrapper
+        raise CommandError(
+            f"ERR {name.upper()} is not available in database {database}; use database 0, where these keys have the"
+            f" prefix {prefix.decode()}"
+        )
+    return with_prefix(command, prefix) if prefix and type(command) is KeyCommand else command
 
 
 def _is_http(request: list[bytes]) -> bool:

@@ -4,14 +4,17 @@ automatically.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from vaultdb.api.resp import login
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import SessionCommand, Subcommands, reply_ok
 from vaultdb.api.resp.commands.clients import client_info, client_kill, client_list, client_unblock
+from vaultdb.api.resp.databases import parse_database
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
-from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession, parse_database
+from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession
+from vaultdb.api.resp.txn.buffer import CommandCall
 
 _PONG, _RESET = simple_string("PONG"), simple_string("RESET")
 _PROTOCOLS = (2, 3)
@@ -30,8 +33,17 @@ def _ping(session: RedisSession, arguments: Arguments) -> Reply:
 
 
 def _select(session: RedisSession, arguments: Arguments) -> Reply:
-    session.database = parse_database(arguments[0])
+    session.database = session.key_database = parse_database(arguments[0])
     return OK
+
+
+class _SelectCommand(SessionCommand):
+    """Inside MULTI, SELECT takes effect with EXEC, but applies to the commands that are queued after it."""
+
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
+        with suppress(CommandError):  # EXEC reports it.
+            session.key_database = parse_database(arguments[0])
+        return super().bind(session, arguments)
 
 
 def _hello(session: RedisSession, arguments: Arguments) -> Reply:
@@ -141,7 +153,8 @@ _command = partial(SessionCommand, group="connection")
 COMMANDS = (
     _command("ping [message]", "Is anybody there?", _ping),
     _command("echo message", "Return the argument", lambda _, arguments: arguments[0]),
-    _command("select index", "Select the consistency level of reads: 0, 1 or 2", _select, runs_alone=True),
+    _SelectCommand("select index", "Select a read level (0 to 2) or a separate keyspace (3 to 15)",
+        _select, group="connection", runs_alone=True),
     _command("hello [protover [AUTH username password] [SETNAME clientname]]", "Select the protocol version",
         _hello, runs_alone=True),
     _command("auth [username] password", "Authenticate with a token", _auth, runs_alone=True),

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Subcommands
 from vaultdb.api.resp.commands.hashes import type_of
+from vaultdb.api.resp.databases import PREFIXES, parse_database
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, SYNTAX, CommandError, Reply, simple_string
-from vaultdb.api.resp.session import parse_database
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
 
@@ -56,16 +58,27 @@ def _renamenx(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     return int(_move(buffer, *arguments, replaces=False))
 
 
-def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+def _parse_copy(arguments: Arguments) -> tuple[bytes, bytes, bool]:
     source, target, *options = arguments
     is_replacing, rest = False, iter(options)
     for option in rest:
         if option.upper() == b"REPLACE":
             is_replacing = True
         elif option.upper() == b"DB" and (number := next(rest, None)) is not None:
-            parse_database(number)  # only validated: all databases have the same keys
+            target = PREFIXES[parse_database(number)] + arguments[1]
         else:
             raise CommandError(SYNTAX)
+    return source, target, is_replacing
+
+
+def _copy_keys(arguments: Arguments) -> list[bytes]:
+    with suppress(CommandError):
+        return [*_parse_copy(arguments)[:2]]
+    return arguments[:2]
+
+
+def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    source, target, is_replacing = _parse_copy(arguments)
     if source == target:
         raise CommandError("ERR source and destination objects are the same")
     if buffer.peek(source) is None or (not is_replacing and buffer.peek(target) is not None):
@@ -128,5 +141,5 @@ COMMANDS = (
     KeyCommand("renamenx key newkey", "Rename a key if the new name does not exist",
         _renamenx, group="generic", writes=True),
     KeyCommand("copy source destination [DB destination-db] [REPLACE]", "Copy a key with its TTL",
-        _copy, group="generic", writes=True),
+        _copy, group="generic", writes=True, find_keys=_copy_keys),
 )  # fmt: skip

@@ -61,36 +61,38 @@ _cursors = ScanCursors()
 async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     number = parse_cursor(arguments[0])
     pattern, count, kind = scan_options(arguments[1:], has_type=True)
-    range_ = Range.of_prefix(pattern.prefix)
+    prefix = session.key_prefix
+    range_ = Range.of_prefix(prefix + pattern.prefix)
     if number:
         range_ = range_._replace(start=max(range_.start, _cursors.find(number)))
     if range_.end and range_.start >= range_.end:
         return [b"0", []]
     limit = min(count, _TYPED_KEYS_MAX if kind else PAGE_KEYS_MAX)
     page = await node.scans.keys(ScanSpec(range_, session.level, limit))
-    keys = [key for key, _, _ in page.rows if pattern.matches(key)]
+    keys = [key for key, _, _ in page.rows if pattern.matches(key.removeprefix(prefix))]
     if kind:
         found = [one for part in await read_all(node, keys, session.level) for one in part.found]
         keys = [
             key for key, one in zip(keys, found, strict=True) if one is not None and type_of(one[VALUE_FIELD]) == kind
         ]
     cursor = _cursors.add(page.next) if page.more else 0
-    return [b"%d" % cursor, keys]
+    return [b"%d" % cursor, [key.removeprefix(prefix) for key in keys]]
 
 
 async def _keys(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    return await matching_keys(node, arguments[0], session.level)
+    prefix = session.key_prefix
+    return [key.removeprefix(prefix) for key in await matching_keys(node, prefix + arguments[0], session.level)]
 
 
 async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
     """Return a random key. The key prefixes form a tree, so this descends along random branches until few keys are left
     to choose from.
     """
-    range_ = Range()
+    range_ = Range.of_prefix(session.key_prefix)
     while True:
         page = await node.scans.keys(ScanSpec(range_, session.level, _RANDOM_CANDIDATES_MAX))
         if not page.more:
-            return random.choice(page.rows)[0] if page.rows else None
+            return random.choice(page.rows)[0].removeprefix(session.key_prefix) if page.rows else None
         end = await node.scans.keys(ScanSpec(range_, session.level, 1, reverse=True))
         first, last = page.rows[0][0], max(key for key, _, _ in (*page.rows, *end.rows))
         length = next(
@@ -100,7 +102,7 @@ async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
         if branches:
             branch = random.choice(branches)
             if len(branch) == length:
-                return branch
+                return branch.removeprefix(session.key_prefix)
             range_ = Range.of_prefix(branch)
 
 
@@ -122,7 +124,7 @@ async def _branches(node: Node, session: RedisSession, range_: Range, common: by
 
 
 async def _dbsize(node: Node, session: RedisSession, _: Arguments) -> Reply:
-    page, _index = await node.scans.count(ScanSpec(level=session.level))
+    page, _index = await node.scans.count(ScanSpec(Range.of_prefix(session.key_prefix), session.level))
     return page.keys
 
 
@@ -130,12 +132,15 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     """Delete all keys, in several steps, because one state-machine command deletes only a limited number."""
     if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
-    if session.database:
-        raise CommandError("ERR flushing is allowed only in database 0, because all databases share the same keys")
+    prefix = session.key_prefix
+    if session.database and not prefix:
+        raise CommandError(
+            "ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0"
+        )
     has_more, has_begun = True, False
     while has_more:
         try:
-            result = await write(node, commands.delete_range(b"", b""))
+            result = await write(node, commands.delete_range(prefix, commands.end_of_prefix(prefix)))
         except Rejected as refusal:
             if has_begun:
                 raise Unknown(f"only some keys were deleted; flush again to finish. Cause: {refusal}") from refusal
@@ -145,6 +150,12 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     return OK
 
 
+async def _flushall(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    if session.key_prefix:
+        raise CommandError("ERR FLUSHALL is allowed only in database 0; use FLUSHDB to clear this database")
+    return await _flush(node, session, arguments)
+
+
 COMMANDS = (
     NodeCommand("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterate over the keys",
         _scan, group="generic"),
@@ -152,5 +163,5 @@ COMMANDS = (
     NodeCommand("randomkey", "Get a random key", _randomkey, group="generic"),
     NodeCommand("dbsize", "Count all keys", _dbsize, group="server"),
     NodeCommand("flushdb [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
-    NodeCommand("flushall [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
+    NodeCommand("flushall [ASYNC | SYNC]", "Delete all keys", _flushall, group="server", writes=True),
 )  # fmt: skip

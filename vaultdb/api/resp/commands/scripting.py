@@ -18,14 +18,16 @@ class _ScriptCommand(KeyCommand):
 
     def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
         try:
-            keys = _declared_keys(arguments)
+            keys = [session.key_prefix + key for key in _declared_keys(arguments)]
             _check_size(arguments[0])
         except CommandError as error:
             if session.queue is None:
                 raise
             return KEYLESS_CALL._replace(after=partial(error_reply, error))  # as in Redis, the other commands still run
         request = [self.name.upper().encode(), *arguments]
-        return CommandCall(keys, self.writes, lambda: None, None, request, is_script=True)
+        return CommandCall(
+            keys, self.writes, lambda: None, None, request, is_script=True, database=session.key_database
+        )
 
     def for_scripts(self) -> None:
         return None

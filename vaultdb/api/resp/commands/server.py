@@ -19,8 +19,9 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import NodeCommand, SessionCommand, SessionHandler, Subcommands, reply_ok
+from vaultdb.api.resp.databases import PREFIXES
 from vaultdb.api.resp.replies import OK, CommandError, Reply
-from vaultdb.api.resp.session import DATABASES, REDIS_VERSION, RedisSession
+from vaultdb.api.resp.session import REDIS_VERSION, RedisSession
 from vaultdb.errors import Forbidden, VaultError
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ns
 
@@ -142,7 +143,7 @@ def _settings(session: RedisSession) -> dict[str, str]:
     return {
         "appendfsync": "always",
         "appendonly": "yes",
-        "databases": str(len(DATABASES)),
+        "databases": str(len(PREFIXES)),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
         "notify-keyspace-events": _EVENTS if session.server.has_authors else _EVENTS_WITHOUT_EXPIRED,

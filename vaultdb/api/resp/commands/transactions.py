@@ -35,7 +35,7 @@ def _unwatch(session: RedisSession, _: Arguments) -> Reply:
 async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     if session.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    keys = [key for key in dict.fromkeys(arguments) if key not in session.watched]
+    keys = [key for key in dict.fromkeys(session.key_prefix + name for name in arguments) if key not in session.watched]
     for key in keys:
         commands.check_key(key)
     if len(session.watched) + len(keys) > limits.COMMAND_OPERATIONS_MAX:
@@ -55,6 +55,8 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
     if is_faulty:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     replies = await session.server.transactions.execute(node, session, calls, watched)
+    for reply in replies or ():
+        session.server.unsupported.observe(reply, session.load)
     return NULL_ARRAY if replies is None else replies
 
 

@@ -18,7 +18,8 @@ from collections.abc import Callable, Sequence
 
 from vaultdb.api.auth.rights import Rights, message_key
 from vaultdb.api.resp.command import RedisCommand
-from vaultdb.api.resp.commands import COMMANDS, lookup_command
+from vaultdb.api.resp.commands import COMMANDS, in_database, lookup_command
+from vaultdb.api.resp.databases import PREFIXES
 from vaultdb.api.resp.lua.flags import is_read_only
 from vaultdb.api.resp.lua.jobs import (
     CHECK,
@@ -75,9 +76,10 @@ class JobExecutor:
     def _run(self, job: ScriptJob, running: _RunningJob) -> JobOutcome:
         limit = ReplyLimit()
         try:
-            replies = [
-                encode(limit.check(self._execute_request(running, [*one])), job.protocol) for one in job.requests
-            ]
+            replies = []
+            for position, request in enumerate(job.requests):
+                running.database = job.databases.get(position, 0)
+                replies.append(encode(limit.check(self._execute_request(running, [*request])), job.protocol))
             return JobDone(replies, running.buffer.commit_command(), running.collection_bytes)
         except (ScriptAborted, LogTimeNeeded):
             return running.missing
@@ -121,6 +123,7 @@ class _RunningJob:
         if job.subscribers is not None:
             self.buffer.count_subscribers = self._count_subscribers
         self.protocol = job.protocol
+        self.database = 0
         self.is_read_only = False
         self.collection_bytes = 0
         self.missing = _MISSING_TIME
@@ -135,6 +138,9 @@ class _RunningJob:
         self._seed = (self._seed + 1) % _SEEDS
         return self._seed
 
+    def _in_database(self, command: RedisCommand) -> RedisCommand:
+        return in_database(command.name, self.database) if self.database and command.for_scripts() else command
+
     def is_permitted(self, request: list[bytes]) -> bool | None:
         """Whether the token may execute a command. None if the command is unknown."""
         command, arguments = COMMANDS.get(request[0].upper()), request[1:]
@@ -147,7 +153,8 @@ class _RunningJob:
         if command.name == "publish":
             return rights.may_write(message_key(arguments[0], 0))
         if command.name == "keys":
-            return rights.may_read(GlobPattern(arguments[0]).prefix)
+            return rights.may_read(PREFIXES[self.database] + GlobPattern(arguments[0]).prefix)
+        command = self._in_database(command)
         keys = command.keys_of(arguments)
         if command.writes and not all(map(rights.may_write, keys)):
             return False
@@ -177,9 +184,11 @@ class _RunningJob:
         if command.name in ("ping", "echo"):
             return arguments[0] if arguments else simple_string("PONG")
         if command.name == "keys":
-            if arguments[0] not in self._listed:
-                self._fetch(MissingData(patterns=arguments))
-            return list(self._listed[arguments[0]])
+            prefix = PREFIXES[self.database]
+            if (pattern := prefix + arguments[0]) not in self._listed:
+                self._fetch(MissingData(patterns=[pattern]))
+            return [key.removeprefix(prefix) for key in self._listed[pattern]]
+        command = self._in_database(command)
         key_command = command.for_scripts()
         if key_command is None:
             return _NOT_ALLOWED

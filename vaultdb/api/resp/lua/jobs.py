@@ -50,6 +50,8 @@ class ScriptJob(NamedTuple):
     collections must be the only one that its process has been sent.
     """
     hash_bytes_max: int = limits.VALUE_BYTES_MAX
+    databases: Mapping[int, int] = {}
+    """The database of each request that was not sent in database 0, by its position."""
 
 
 class JobDone(NamedTuple):

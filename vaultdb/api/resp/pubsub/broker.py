@@ -9,21 +9,22 @@ Messages keep their order within a transaction, and retention rules do not keep 
 `\\x00message\\x00` reports each message as a key that is set and then deleted. PUBSUB lists only the channels that the
 caller's token may read.
 
-Notifications are published on the `__keyspace@N__` and `__keyevent@N__` channels of databases 0, 1 and 2. If a pattern
-matches several databases, each notification is delivered once, and the selected database takes precedence.
+Notifications are published on the `__keyspace@N__` and `__keyevent@N__` channels of each database that has the key. A
+pattern that matches several of them gets each notification once: in the key's own database, or else the selected one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
+from vaultdb.api.resp.databases import PREFIXES, SHARED_DATABASES, database_of
 from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
@@ -119,16 +120,20 @@ class Subscriber:
                 found.append(_Match(self, after_revision, [b"pmessage", name, channel]))
         return found
 
-    def notification_matches(self, prefixes: Sequence[bytes], name: bytes) -> list[_Match]:
-        """Return the subscriptions that match a keyspace notification, which is published on one channel for each
-        database. A pattern that matches several of these channels receives the notification only once, preferably on
-        the channel of the selected database.
-        """
-        found: dict[tuple[bytes, ...], _Match] = {}
-        for prefix in dict.fromkeys([prefixes[self._database], *prefixes]):
-            for matched in self.matches(prefix + name):
-                found.setdefault(tuple(matched.header[:2]), matched)
-        return list(found.values())
+    def notify(self, revision: int, key: bytes, event: bytes) -> None:
+        """Deliver a notification in each database that contains the key, but only once to each subscription."""
+        preferred = database_of(key) or (self._database if self._database in SHARED_DATABASES else 0)
+        names = {number: key.removeprefix(PREFIXES[number]) for number in (preferred, *SHARED_DATABASES)}
+        for messages in (
+            [(KEYSPACE[number] + name, event) for number, name in names.items()],
+            [(KEYEVENT[number] + event, name) for number, name in names.items()],
+        ):
+            found: dict[tuple[bytes, ...], tuple[_Match, bytes]] = {}
+            for channel, message in messages:
+                for matched in self.matches(channel):
+                    found.setdefault(tuple(matched.header[:2]), (matched, message))
+            for matched, message in found.values():
+                _push([matched], revision, message)
 
 
 class _Match(NamedTuple):
@@ -261,8 +266,7 @@ class PubSubBroker:
         names = [_DELETED if value is None else _SET, *([_EXPIRED] if has_expired else [])]
         for subscriber in self._notification_subscribers:
             for name in names:
-                _push(subscriber.notification_matches(KEYSPACE, key), revision, name)
-                _push(subscriber.notification_matches(KEYEVENT, name), revision, key)
+                subscriber.notify(revision, key, name)
 
 
 def _push(matched: list[_Match], revision: int, message: bytes) -> None:

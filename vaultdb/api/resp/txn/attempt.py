@@ -128,6 +128,7 @@ class TxnAttempt:
             transaction.node.commands_in_use, self.subscribers if has_subscribers else None,
             None if transaction.rights is None else (transaction.rights.read, transaction.rights.write),
             hash_bytes_max=transaction.node.hash_bytes_max,
+            databases={at: call.database for at, call in enumerate(transaction.calls) if call.database},
         )  # fmt: skip
 
     def execute(self, count_subscribers: Callable[[bytes], int], loader: PageLoader) -> JobOutcome:

@@ -344,6 +344,8 @@ class CommandCall(NamedTuple):
     the transaction, and `after` once it has succeeded. Both raise CommandError or Rejected.
     """
     is_for_collections: bool = False
+    database: int = 0
+    """The database in which `request` was sent. `keys` include its prefix, but `request` does not."""
 
 
 def _summary_of(collection: Collection) -> Summary:

@@ -16,6 +16,7 @@ from typing import Any, Protocol, cast
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import Node, UnrestrictedNode, write
+from vaultdb.api.resp.databases import PREFIXES
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
@@ -140,7 +141,7 @@ class TxnCoordinator:
         same errors as `execute`.
         """
         call = await self.script_store.resolve(call)
-        idempotency_key = idempotency_key._replace(request=pack(call.request))
+        idempotency_key = idempotency_key._replace(request=PREFIXES[call.database] + pack(call.request))
         idempotency_key.nth(ATTEMPTS_MAX)  # raises if the longest derived key is too long
         transaction = _make_transaction(node, session, [call], {})._replace(idempotency_key=idempotency_key)
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
@@ -176,6 +177,8 @@ def _make_transaction(
     level = LINEARIZABLE if writes or watched else session.level
     if level is not LINEARIZABLE and any(call.is_for_collections for call in calls):
         level = session.collection_level
+    if level is not LINEARIZABLE and any(PREFIXES[call.database] for call in calls):  # after SELECT inside MULTI
+        level = LINEARIZABLE
     principal = None if session.login is None else session.login.principal
     rights = None if principal is None else principal.rights
     if principal is not None:

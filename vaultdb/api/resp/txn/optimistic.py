@@ -26,6 +26,7 @@ from vaultdb.api.gateway.ipc.batcher import TickBatcher
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read_parts
 from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.api.resp.databases import warn_if_shared
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefused, MissingData, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess
@@ -207,6 +208,7 @@ class OptimisticExecutor:
         assert not isinstance(outcome, ExploredKeys), "internal error: a transaction returned keys instead of a result"
         if isinstance(outcome, JobDone) and outcome.collection_bytes and outcome.command is not None:
             _charge_script(attempt, outcome.command, outcome.collection_bytes)
+            warn_if_shared(attempt.transaction.calls[0].database)
         if isinstance(outcome, JobRefused):
             attempt.callback(CommandError(outcome.reason))
         elif isinstance(outcome, MissingData):

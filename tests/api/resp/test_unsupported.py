@@ -1,0 +1,49 @@
+"""Unsupported commands are counted, and become a finding."""
+
+from __future__ import annotations
+
+import pytest
+import redis
+
+from tests.api.load.ports import with_ports
+from tests.api.resp.lua import test_execution
+from tests.api.resp.patient_client import PatientClient
+from tests.api.resp.test_databases import ask, connect
+from vaultdb import limits
+
+run = test_execution.run
+
+
+def test_commands_count_however_they_are_sent_but_probes_do_not(run):
+    async def scenario(first):
+        (client,), unsupported = await connect(first, 0), first.connections.unsupported
+        await ask(client, "CLIENT MAINT_NOTIFICATIONS ON", "CLUSTER SLOTS", "CONFIG HELP", "GET", "s3cr3t")
+        assert unsupported.total == 0
+        await ask(client, "pfadd k v", "MULTI", "PFADD k v", "EXEC", "ACL LIST")
+        await ask(client, "CLIENT REPLY SKIP", "SETBIT k 1 1", "MULTI", "EVAL \"redis.call('SORT', 'k')\" 0", "EXEC")
+        counts = {one["command"]: one["count"] for one in unsupported.status()}
+        assert counts == {"PFADD": 2, "ACL LIST": 1, "SETBIT": 1, "a command in a script": 1}
+        await ask(client, *[letter * length for letter in "xy" for length in range(1, 30)])
+        assert len(unsupported.status()) == limits.UNSUPPORTED_COMMANDS_MAX
+
+    run(scenario)
+
+
+def test_only_clients_that_have_logged_in_count():
+    async def scenario(ports):
+        client = await PatientClient.logged_in(ports, "root")
+        await ask(client, "PFADD k v", "RESET", "SETBIT k 1 1")
+        assert [(one["command"], one["client"]) for one in client.connections.unsupported.status()] == [
+            ("PFADD", "root")
+        ]
+
+    with_ports(scenario)
+
+
+@pytest.mark.system
+def test_status_names_the_command_and_its_client(node):
+    with redis.Redis("127.0.0.1", node.ports(0)["native"], client_name="risk", protocol=3) as client:
+        client.pipeline(transaction=False).pfadd("k", "v").pfadd("k", "w").execute(raise_on_error=False)
+    printed = " ".join(node.launch("status").stdout.split())
+    assert "unsupported Redis commands: PFADD from risk at 127.0.0.1 (2 times)" in printed
+    assert printed.count("from risk") == 1
