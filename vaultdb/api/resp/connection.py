@@ -154,7 +154,7 @@ class RedisConnection(asyncio.Protocol):
             login = RedisLogin(connections.authenticator, self._load, client_common_name(transport))
             session.login = self._subscriber.login = login
         self.dispatcher = CommandDispatcher(
-            connections.node, session, self._writer.write, self._update_state, self._has_hung_up
+            connections.node, session, self._writer, self._update_state, self._has_hung_up
         )
         if len(connections.open) >= connections.connections_max:
             self.transport.write(error("ERR max number of clients reached"))  # clients recognize this exact text
@@ -176,6 +176,7 @@ class RedisConnection(asyncio.Protocol):
         self.dispatcher.stop_blocking()
         self._subscriber.close()
         self._watches.close()
+        self._writer.resume()  # A long reply may be waiting for the client to read.
         self._load.close()
         self._connections.remove(self)
 

@@ -35,7 +35,7 @@ from vaultdb.api.resp.blocking import CANCELLED, Waiter
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, in_database, lookup_command
 from vaultdb.api.resp.login import RedisLogin
-from vaultdb.api.resp.long_replies import encode_in_slices, is_long
+from vaultdb.api.resp.long_replies import is_long, send_in_slices
 from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import COMMANDS_MAX, KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
@@ -54,6 +54,7 @@ from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.pages import TransactionNeeded
 from vaultdb.api.resp.txn.scheduler import may_succeed_in_parts
+from vaultdb.api.resp.writer import RespWriter
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
 from vaultdb.runtime import loop_slices
@@ -80,11 +81,11 @@ class CommandDispatcher:
         self,
         node: Node,
         session: RedisSession,
-        send: Callable[[bytes], None],
+        writer: RespWriter,
         on_progress: Callable[[], None],
         has_hung_up: Callable[[], bool],
     ) -> None:
-        """`send` writes to the client, and may set `is_write_paused` if the client must read its replies before it gets
+        """A write through `writer` may set `is_write_paused` if the client must read its replies before it gets
         more. `on_progress` is called whenever an asynchronous operation has advanced or finished. `has_hung_up` is
         checked before a blocking command takes anything.
         """
@@ -111,7 +112,8 @@ class CommandDispatcher:
         self._refresh_error = ""
         """The reason why the last attempt to refresh the valid tokens failed, or "" if it succeeded."""
         self._broker = session.subscriber.broker
-        self._send = send
+        self._writer = writer
+        self._send = writer.write
         self._on_progress = on_progress
         self._has_hung_up = has_hung_up
         self._may_block = True
@@ -291,10 +293,7 @@ class CommandDispatcher:
         if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._merged_max = min(2 * self._merged_max, COMMANDS_MAX)
-            if is_long(outcome.replies):
-                self._task = asyncio.ensure_future(self._finish_in_slices(outcome.replies))
-            else:
-                self._finish(outcome.replies)
+            self._finish_transaction(outcome.replies)
         elif len(calls) > 1 and may_succeed_in_parts(outcome):
             self._merged_max = len(calls) // 2
             self._load.write_requests -= sum([call.writes for call in calls])
@@ -316,7 +315,7 @@ class CommandDispatcher:
             self.waiting.clear()
             self._resume()
         else:
-            await self._finish_in_slices([reply])
+            self._finish_transaction([reply])
 
     def stop_blocking(self) -> None:
         """Cancel the current and any later blocking command, because the client may never read what it takes."""
@@ -333,14 +332,29 @@ class CommandDispatcher:
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             reply = failure_reply(command, error)
         status, self.session.batch_status = self.session.batch_status, 200
-        self._finish([reply], status)
+        if command.name == "exec":
+            self._finish_transaction([reply])
+        else:
+            self._finish([reply], status)
+
+    def _finish_transaction(self, replies: list[Reply]) -> None:
+        if is_long(replies) and not self.session.replies_to_suppress:
+            self._task = asyncio.ensure_future(self._finish_in_slices(replies))
+        else:
+            self._finish(replies)
 
     async def _finish_in_slices(self, replies: list[Reply]) -> None:
+        if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
+            self._log_slow(max(map(status_of, replies)))
         try:
-            replies = await encode_in_slices(replies, self.session.protocol)
+            await send_in_slices(replies, self.session.protocol, self._writer)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
-            replies = [failure_reply(None, error)] * len(replies)
-        self._finish(replies)
+            self._finish([failure_reply(None, error)] * len(replies))
+            return
+        for reply in replies:
+            self._count(status_of(reply), 1)
+        self._first_request = _NO_REQUEST
+        self._resume()
 
     def _finish(self, replies: list[Reply], status: int = 200) -> None:
         """Send the replies of the operation in flight, and continue with the waiting requests. `status` is the HTTP

@@ -1,11 +1,16 @@
-"""Encodes replies with many elements in time slices, so that other clients are served meanwhile."""
+"""Sends replies with many elements in time slices, so that other clients are served meanwhile."""
 
 from __future__ import annotations
 
-from vaultdb.api.resp.replies import EncodedReply, Reply, encode, split_aggregate
+from collections.abc import Iterator
+
+from vaultdb import limits
+from vaultdb.api.resp.replies import Reply, encode, split_aggregate
+from vaultdb.api.resp.writer import RespWriter
 from vaultdb.runtime import loop_slices
 
 _JOB = "Redis reply"
+_CHUNK_BYTES = 64 * limits.KIB
 _AGGREGATES = (list, dict)
 
 
@@ -18,24 +23,28 @@ def is_long(replies: list[Reply]) -> bool:
     )
 
 
-async def encode_in_slices(replies: list[Reply], protocol: int) -> list[Reply]:
-    encoded = []
-    for reply in replies:
-        parts: list[bytes] = []
-        await _encode(reply, protocol, parts)
-        encoded.append(EncodedReply(b"".join(parts)))
-    return encoded
+async def send_in_slices(replies: list[Reply], protocol: int, writer: RespWriter) -> None:
+    """Send replies in chunks, as fast as the client reads them. Even joining the chunks would stall other clients."""
+    chunk = bytearray()
+    try:
+        for part in _encode(replies, protocol):
+            chunk += part
+            if len(chunk) >= _CHUNK_BYTES:
+                await writer.push(replies, bytes(chunk), has_more=True)
+                chunk.clear()
+            await loop_slices.checkpoint(_JOB)
+        await writer.push(replies, bytes(chunk), has_more=False)
+    finally:
+        writer.abandon_push(replies)
 
 
-async def _encode(reply: Reply, protocol: int, parts: list[bytes]) -> None:
-    if not is_long([reply]):
-        parts.append(encode(reply, protocol))
-        return
-    header, elements = split_aggregate(reply, protocol)
-    parts.append(header)
-    async for step in loop_slices.steps(_JOB, elements):
-        if is_long(step):
-            for element in step:
-                await _encode(element, protocol, parts)
-        else:
-            parts.append(b"".join([encode(element, protocol) for element in step]))
+def _encode(replies: list[Reply], protocol: int) -> Iterator[bytes]:
+    for start in range(0, len(replies), loop_slices.STEP_ITEMS):
+        step = replies[start : start + loop_slices.STEP_ITEMS]
+        if not is_long(step):
+            yield b"".join([encode(reply, protocol) for reply in step])
+            continue
+        for reply in step:
+            header, elements = split_aggregate(reply, protocol) if is_long([reply]) else (b"", [reply])
+            yield header
+            yield from _encode(elements, protocol)

@@ -23,8 +23,8 @@ class RespWriter:
         self._transport = transport
         self._is_paused = False
         self._partial_sender: object = None
-        """The watch whose push message is only partly written, or None. All other output waits until that message is
-        complete.
+        """The watch or long reply whose message is only partly written, or None. All other output waits until that
+        message is complete.
         """
         self._held: list[bytes] = []
         """The replies and pub/sub messages that are held back until the partly written push message is complete."""
