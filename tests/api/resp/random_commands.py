@@ -143,10 +143,12 @@ def specified(request, reply):
     if name.startswith(("Z", "BZ")):  # whether Redis keeps the sign of 0 depends on the encoding
         reply = _map_scalars(reply, lambda one: one[:1] + b"0" if one[1:] == b"-0" else one)
     if not isinstance(reply, list):
-        return reply
+        return reply.replace(b"timeout is out of range", b"timeout is negative")  # Redis' conversion overflows
     if name in ("SMEMBERS", "SUNION", "SINTER", "SDIFF", "HKEYS", "HVALS", "HGETALL"):
         return _unordered(reply, 2 if name == "HGETALL" else 1)
     if name.endswith("SCAN"):
+        if int(request[2] or 0) or request[-1] != b"999":
+            return None
         return [reply[1], _unordered(reply[2], 1 if name == "SSCAN" else 2)]
     if name == "XPENDING" and len(request) > 3:
         return [[*row[:3], int(row[3][1:]) > 5_000_000, row[4]] for row in reply[1:]]

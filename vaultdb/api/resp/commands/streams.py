@@ -163,8 +163,6 @@ def _xsetid(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     stream = Stream(buffer, arguments[0])
     if not stream.exists:
         raise CommandError(NO_SUCH_KEY)
-    if last_id < stream.max_deleted_id:
-        raise CommandError("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
     if stream.entries and last_id < stream.id_at(len(stream.entries) - 1):
         raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
     if added is not None:

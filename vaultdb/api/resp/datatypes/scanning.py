@@ -8,6 +8,7 @@ elements but must not miss any.
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from zlib import crc32
 
@@ -23,13 +24,16 @@ _COUNT_DEFAULT = 10
 _CHECKSUMS = 2**24
 _SMALL_ELEMENTS_MAX, _SMALL_BYTES_MAX = 128, 16 * limits.KIB
 """As in Redis, a small collection is returned at once, whatever COUNT says."""
+_CURSOR = re.compile(rb"(?:[+-]?\d{1,20})?")
 _EVERYTHING = GlobPattern(b"*")
 
 _next_members: OrderedDict[tuple[bytes, int], bytes] = OrderedDict()
 
 
 def parse_cursor(text: bytes) -> int:
-    return parse_integer(text, "ERR invalid cursor")
+    if not _CURSOR.fullmatch(text) or abs(cursor := int(text or b"0")) >= 2**64:
+        raise CommandError("ERR invalid cursor")
+    return cursor
 
 
 def scan_options(words: Arguments, *, has_type: bool = False) -> tuple[GlobPattern, int, bytes]:
