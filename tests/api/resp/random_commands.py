@@ -21,7 +21,7 @@ TEMPLATES = {
         SINTERCARD keys [LIMIT count]""",
     "hash": """
         4 HSET|HMSET key pair+; HSETNX key pair; 2 HGET|HSTRLEN|HEXISTS key member; 2 HMGET|HDEL key member+;
-        2 HGETALL|HLEN|HKEYS|HVALS key; HINCRBY key member index; HINCRBYFLOAT key member 0.5|-2|x;
+        2 HGETALL|HLEN|HKEYS|HVALS key; HINCRBY key member index; HINCRBYFLOAT key float 0.5|-2|x;
         HRANDFIELD key [index] [WITHVALUES]; HSCAN key 0 [MATCH *1*] COUNT 999""",
     "zset": """
         6 ZADD key scored+; 2 ZADD key [NX|XX] [GT|lt] [CH] scored+; ZADD key [NX|XX] [GT|LT] INCR scored; ZCARD key;
