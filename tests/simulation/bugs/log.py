@@ -80,7 +80,7 @@ def a_leader_counts_its_unfinished_write(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(seeds=100, pinned=57, symptom="for durable, but its|" + LOST)
+@bug(seeds=100, symptom="for durable, but its|" + LOST)
 def late_completions_vouch_for_replaced_entries(patches: Patches) -> None:
     original = RaftLog._truncate
 
@@ -116,7 +116,7 @@ def heartbeats_commit_an_unmatched_tail(patches: Patches) -> None:
         patches.setitem(HANDLERS[role], Heartbeat, on_heartbeat)
 
 
-@bug(seeds=100, pinned=18, symptom=LOST + "|has term")
+@bug(seeds=100, symptom=LOST + "|has term")
 def appends_commit_an_unmatched_tail(patches: Patches) -> None:
     original = replication.accept_append
 
@@ -129,7 +129,7 @@ def appends_commit_an_unmatched_tail(patches: Patches) -> None:
     patches.setattr(protocol, "accept_append", accept_append)
 
 
-@bug(seeds=100, pinned=32, symptom="acknowledged|for durable|" + LOST)
+@bug(seeds=100, pinned=6, symptom="acknowledged|for durable|" + LOST)
 def a_late_append_truncates(patches: Patches) -> None:
     original = RaftLog.merge
 
@@ -141,7 +141,7 @@ def a_late_append_truncates(patches: Patches) -> None:
     patches.setattr(RaftLog, "merge", merge)
 
 
-@bug(seeds=100, pinned=2, symptom=LOST)
+@bug(seeds=100, symptom=LOST)
 def votes_ignore_the_log(patches: Patches) -> None:
     def deserves_vote(request: Any, **state: Any) -> bool:
         return election.deserves_vote(request, **{**state, "last_index": 0, "last_term": 0})
@@ -175,6 +175,6 @@ def nobody_stands_after_losing_an_election(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "tick", tick)
 
 
-@bug(seeds=500, pinned=26, symptom=DEAD)
+@bug(seeds=500, pinned=33, symptom=DEAD)
 def lost_appends_are_not_sent_again(patches: Patches) -> None:
     patches.setattr(replication, "QUIET_HEARTBEATS_MAX", 1 << 30)

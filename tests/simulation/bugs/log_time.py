@@ -37,7 +37,7 @@ def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
     patches.setattr(LogTime, "appended", appended)
 
 
-@bug(seeds=200, symptom=EARLY)
+@bug(seeds=200, pinned=2, symptom=EARLY)
 def log_time_is_only_ever_set_forward(patches: Patches) -> None:
     """The timestamp of a truncated entry overrides those of the entries that replaced it."""
     original = LogTime._begin

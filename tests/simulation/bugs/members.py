@@ -24,7 +24,7 @@ from vaultdb.raft.replication import Replication
 from vaultdb.raft.state import Snapshot
 
 
-@bug(seeds=2500, pinned=1135, symptom=TWO_LEADERS + "|" + LOST + "|" + STALE, needs=voters_change)
+@bug(seeds=2500, pinned=349, symptom=TWO_LEADERS + "|" + LOST + "|" + STALE, needs=voters_change)
 def two_voters_change_without_a_joint_membership(patches: Patches) -> None:
     def target(current: Membership, wanted: Any, context: str | None, **_: Any) -> Membership:
         changed = membership.leave_joint(membership.enter_joint(current, wanted)) if wanted else current
@@ -33,7 +33,7 @@ def two_voters_change_without_a_joint_membership(patches: Patches) -> None:
     patches.setattr(changes, "target", target)
 
 
-@bug(seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
+@bug(seeds=2000, pinned=38, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
 def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
     """This is the known bug in the single-server membership changes of the Raft thesis."""
 
@@ -43,7 +43,7 @@ def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
     patches.setattr(changes, "check_may_begin", check_may_begin)
 
 
-@bug(seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
+@bug(seeds=2000, pinned=38, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
 def two_changes_are_in_progress_at_once(patches: Patches) -> None:
     def check_may_begin(_log: RaftLog, replication: Replication) -> None:
         if not replication.has_term_commit:
@@ -67,7 +67,7 @@ def learners_count_towards_the_commit(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(seeds=100, symptom="is durable on|" + LOST)
+@bug(seeds=100, pinned=3, symptom="is durable on|" + LOST)
 def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
     def maybe_commit(self: Replication) -> None:
         me, log = self._config.id, self._log
@@ -85,7 +85,7 @@ def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(seeds=1000, pinned=52, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
+@bug(seeds=1000, pinned=106, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def a_wiped_disk_is_trusted(patches: Patches) -> None:
     original = Admission._assess
 
@@ -98,7 +98,7 @@ def a_wiped_disk_is_trusted(patches: Patches) -> None:
     patches.setattr(Admission, "_assess", judge)
 
 
-@bug(seeds=8000, pinned=2397, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
+@bug(seeds=8000, pinned=3836, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def an_old_copy_is_trusted(patches: Patches) -> None:
     def is_ahead_of(_table: PositionTable, _sender: Sender) -> bool:
         return False
@@ -106,7 +106,7 @@ def an_old_copy_is_trusted(patches: Patches) -> None:
     patches.setattr(PositionTable, "is_ahead_of", is_ahead_of)
 
 
-@bug(seeds=100, pinned=4, symptom="moved its|" + LOST)
+@bug(seeds=100, pinned=10, symptom="moved its|" + LOST)
 def a_late_snapshot_takes_the_commit_back(patches: Patches) -> None:
     original = RaftLog.restore
 

@@ -23,7 +23,7 @@ def a_proposal_is_sent_twice_in_one_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "forward", forward)
 
 
-@bug(seeds=500, pinned=99, symptom=TWICE)
+@bug(seeds=500, pinned=14, symptom=TWICE)
 def a_forwarded_proposal_is_taken_in_another_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "_is_outdated", lambda _self, _taken: False)
 

@@ -31,7 +31,7 @@ def a_transfer_leaves_the_collection_behind(patches: Patches) -> None:
     patches.setattr(Proposer, "append_collection", lambda self: self._raft.transferring != NOBODY or append(self))
 
 
-@_bug(symptom="giving up the leadership", needs=voters_change)
+@_bug(pinned=2, symptom="giving up the leadership", needs=voters_change)
 def a_removed_leader_begins_a_collection(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "_queue_room_bytes", lambda self: self._queued.room_bytes)
 

@@ -22,7 +22,7 @@ def the_leader_commits_without_the_holders(patches: Patches) -> None:
 
 
 @lease_bug(
-    pinned=308,
+    pinned=93,
     seeds=3000,
     needs=lambda plan: not (plan.pre_vote or plan.is_fifo) and plan.nodes == 3 and plan.reads > 0.9,
 )
@@ -37,7 +37,7 @@ def a_deposed_leader_votes_while_its_grants_last(patches: Patches) -> None:
     patches.setattr(Protocol, "_become", become)
 
 
-@lease_bug(pinned=26)
+@lease_bug(pinned=22)
 def a_transfer_does_not_wait_for_the_grants(patches: Patches) -> None:
     original = Protocol._continue_transfer
 
@@ -50,12 +50,12 @@ def a_transfer_does_not_wait_for_the_grants(patches: Patches) -> None:
     patches.setattr(Protocol, "_continue_transfer", continue_transfer)
 
 
-@lease_bug(pinned=43, needs=lambda plan: plan.nodes == 5 and not plan.loses_disks)
+@lease_bug(pinned=85, needs=lambda plan: plan.nodes == 5 and not plan.loses_disks)
 def a_membership_is_committed_while_grants_last(patches: Patches) -> None:
     patches.setattr(Replication, "_lease_limit", property(lambda self: self.grants.commit_limit))
 
 
-@lease_bug(pinned=2)
+@lease_bug(pinned=37)
 def a_lease_is_granted_without_a_quorum(patches: Patches) -> None:
     def grant_leases(self, replication):
         may_grant = self.transfer is None and not self.has_handed_over and not replication.is_unsettled
@@ -65,12 +65,12 @@ def a_lease_is_granted_without_a_quorum(patches: Patches) -> None:
     patches.setattr(Protocol, "_grant_leases", grant_leases)
 
 
-@lease_bug()
+@lease_bug(pinned=4)
 def a_holder_ignores_the_index_of_a_grant(patches: Patches) -> None:
     patches.setattr(HeldLease, "index", property(lambda self: self.received))
 
 
-@lease_bug()
+@lease_bug(pinned=2)
 def a_lease_counts_from_the_receipt_of_the_grant(patches: Patches) -> None:
     original, original_time = HeldLease.on_grant, Protocol.set_time
     durations_us: dict[HeldLease, int] = {}
@@ -99,7 +99,7 @@ def a_renewal_counts_as_a_confirmation(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "_open", open_grant)
 
 
-@lease_bug(pinned=8)
+@lease_bug()
 def a_grant_has_no_margin_for_clock_drift(patches: Patches) -> None:
     patches.setattr(read_leases, "CLOCK_DRIFT_PERCENT", 0)
 
@@ -110,7 +110,7 @@ def entries_are_confirmed_although_some_were_not_marked(patches: Patches) -> Non
     patches.setattr(LeasePublisher, "_mark", lambda self, shared, entries: original(self, shared, entries[-1:]))
 
 
-@lease_bug()
+@lease_bug(pinned=6)
 def a_restart_leaves_the_old_lease_in_shared_memory(patches: Patches) -> None:
     original = LeasePublisher.__init__
 
@@ -127,7 +127,7 @@ def a_new_lease_has_no_floor(patches: Patches) -> None:
     patches.setattr(SharedLease, "mark_all", lambda _self, _index: None)
 
 
-@lease_bug()
+@lease_bug(pinned=3)
 def a_holder_trusts_entries_of_an_earlier_leader(patches: Patches) -> None:
     """The holder marks its own log up to a grant's index, although the new leader's entries there may differ."""
     original = Protocol.take_lease

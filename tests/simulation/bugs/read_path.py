@@ -34,7 +34,7 @@ def every_read_waits_for_a_stalled_commit(patches: Patches) -> None:
     patches.edit(ReadBatcher, "_query_storage", "self._stalled_commit =", "_ =")
 
 
-@path_bug(pinned=3, symptom="stale: a scan")
+@path_bug(symptom="stale: a scan")
 def a_scan_waits_only_for_the_known_commits(patches: Patches) -> None:
     original = ReadBatcher.index
 
@@ -87,7 +87,7 @@ def a_range_delete_marks_no_keys(patches: Patches) -> None:
     patches.setitem(effects._COMMANDS, commands.DELETE_RANGE, effects.Action(effects.RANGE))
 
 
-@path_bug(pinned=11)
+@path_bug(pinned=6)
 def a_range_does_not_cover_its_start(patches: Patches) -> None:
     patches.edit(SharedLease, "_is_any_in_pending_range", "start <= key", "start < key")
 
@@ -108,7 +108,7 @@ def a_value_with_a_lease_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", _EXPIRES, "any(value[2:3])")
 
 
-@path_bug(pinned=2)
+@path_bug()
 def the_first_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
     patches.edit(effects, "possible", "(*then, *otherwise)", "otherwise or then")
 

@@ -43,7 +43,7 @@ def reads_are_served_before_the_first_commit(patches: Patches) -> None:
     _reads_without_term_commit(patches)
 
 
-@bug(seeds=100, symptom=STALE)
+@bug(seeds=100, pinned=2, symptom=STALE)
 def reads_join_the_running_round(patches: Patches) -> None:
     original = ReadRounds.add
 
@@ -64,7 +64,7 @@ def reads_need_no_round(patches: Patches) -> None:
     patches.setattr(ReadRounds, "confirm_self", confirm_self)
 
 
-@bug(seeds=1000, pinned=170, symptom=STALE, needs=leases)
+@bug(seeds=1000, pinned=48, symptom=STALE, needs=leases)
 def a_lease_counts_from_the_receipt_of_the_answer(patches: Patches) -> None:
     original, original_clock = Protocol.on_heartbeat_response, RaftNode.clock
     received: dict[Protocol, set[int]] = {}
@@ -85,7 +85,7 @@ def a_lease_counts_from_the_receipt_of_the_answer(patches: Patches) -> None:
     patches.setattr(RaftNode, "clock", clock)
 
 
-@bug(seeds=200, pinned=27, symptom=STALE, needs=leases)
+@bug(seeds=200, symptom=STALE, needs=leases)
 def a_lease_counts_ticks_that_stall(patches: Patches) -> None:
     def clock(self: RaftNode, _now_us: int) -> None:
         self._protocol.now_us = 1 + self._protocol.ticks * 10_000
@@ -93,7 +93,7 @@ def a_lease_counts_ticks_that_stall(patches: Patches) -> None:
     patches.setattr(RaftNode, "clock", clock)
 
 
-@bug(seeds=200, pinned=27, symptom=STALE, needs=leases)
+@bug(seeds=200, symptom=STALE, needs=leases)
 def a_lease_counts_from_before_the_turn(patches: Patches) -> None:
     """The lease is checked against a time that was read before the loop iteration's requests had arrived."""
     original = Driver.run_once
@@ -122,7 +122,7 @@ def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
     patches.setattr(Driver, "run_once", turn)
 
 
-@bug(seeds=200, pinned=23, symptom=STALE, needs=leases)
+@bug(seeds=200, symptom=STALE, needs=leases)
 def a_lease_is_longer_than_the_promise(patches: Patches) -> None:
     def longer(node: Any) -> RaftConfig:
         config = raft_config(node)
@@ -131,7 +131,7 @@ def a_lease_is_longer_than_the_promise(patches: Patches) -> None:
     patches.setattr(simulated_node, "raft_config", longer)
 
 
-@bug(seeds=1000, pinned=157, symptom=STALE, needs=leases)
+@bug(seeds=1000, pinned=10, symptom=STALE, needs=leases)
 def a_lease_lasts_as_the_leaders_settings_say(patches: Patches) -> None:
     """The leader ignores the settings of the nodes that made the promises, which differ during a rolling change."""
     original, original_answered = Protocol.on_heartbeat, Protocol.on_heartbeat_response
@@ -154,7 +154,7 @@ def a_lease_lasts_as_the_leaders_settings_say(patches: Patches) -> None:
     patches.setitem(HANDLERS[Role.LEADER], HeartbeatResponse, on_heartbeat_response)
 
 
-@bug(seeds=300, pinned=78, symptom=STALE, needs=leases)
+@bug(seeds=300, pinned=4, symptom=STALE, needs=leases)
 def a_promise_ends_with_the_connection(patches: Patches) -> None:
     original = ElectionTimer.lost_leader
 
@@ -165,7 +165,7 @@ def a_promise_ends_with_the_connection(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "lost_leader", lost_leader)
 
 
-@bug(seeds=3000, pinned=365, symptom=STALE, needs=leases)
+@bug(seeds=3000, pinned=39, symptom=STALE, needs=leases)
 def a_promise_is_forgotten_by_a_restart(patches: Patches) -> None:
     original = ElectionTimer.__init__
 
@@ -175,7 +175,7 @@ def a_promise_is_forgotten_by_a_restart(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "__init__", init)
 
 
-@bug(seeds=100, pinned=22, symptom=STALE, needs=leases)
+@bug(seeds=100, pinned=5, symptom=STALE, needs=leases)
 def a_lease_is_kept_while_leadership_is_handed_over(patches: Patches) -> None:
     def has_lease(self: Protocol) -> bool:
         replication = self.replication
@@ -201,7 +201,7 @@ def the_api_hears_of_commits_when_its_lease_is_renewed(patches: Patches) -> None
     patches.setattr(SharedLease, "publish", publish)
 
 
-@bug(seeds=200, pinned=42, symptom=STALE, needs=_shared_leases)
+@bug(seeds=200, pinned=23, symptom=STALE, needs=_shared_leases)
 def the_api_does_not_look_at_the_clock(patches: Patches) -> None:
     original = SharedLease.index
     patches.setattr(SharedLease, "index", lambda self, _now_us: original(self, 0))
@@ -219,7 +219,7 @@ def the_api_keeps_its_lease_while_leadership_is_handed_over(patches: Patches) ->
     patches.setattr(Protocol, "take_lease", take_lease)
 
 
-@bug(seeds=500, pinned=168, symptom=STALE, needs=leases)
+@bug(seeds=500, pinned=22, symptom=STALE, needs=leases)
 def a_late_order_to_stand_is_obeyed_in_a_later_term(patches: Patches) -> None:
     original = Protocol._answer_stale
 
