@@ -151,7 +151,7 @@ def a_holder_hears_of_a_commit_lazily(patches: Patches) -> None:
 @path_bug()
 def a_missing_key_goes_by_its_mark(patches: Patches) -> None:
     """An append creates its key without a mark, and clients rely on the revision of such a read."""
-    patches.edit(SharedLease, "are_current", "value is None or len(value)", "len(value or ())")
+    patches.edit(SharedLease, "are_current", "value is None or (len(value)", "(len(value or ())")
 
 
 @path_bug(pinned=2)
