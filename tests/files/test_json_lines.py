@@ -10,6 +10,9 @@ import pytest
 from vaultdb.files import sources
 from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
+from vaultdb.kv.pages import Summary
+
+SUMMARY = Summary("list", 3, 27).packed(1).decode()
 
 
 def read(path: Path, text: str | bytes, **options: object) -> list[ImportRecord | RecordError]:
@@ -64,6 +67,8 @@ def test_other_objects_need_the_key_field_to_be_specified(path: Path) -> None:
         ('{"key": "\\ud800", "value": ""}', "incomplete character"),
         ('{"key": "a", "value": ""} {}', "after the closing brace"),
         ('"a"', "expected '{'"),
+        (json.dumps({"key": "a", "value": SUMMARY}), "summary of a Redis collection"),
+        (f'{{"key": "a", "value": {SUMMARY}}}', "summary of a Redis collection"),
     ],
 )
 def test_a_bad_line_is_reported_with_the_reason(path: Path, line: str, reason: str) -> None:

@@ -17,6 +17,7 @@ from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
 from vaultdb.kv.store import AppliedPosition
+from vaultdb.kv.write_set import write_set
 from vaultdb.runtime.clock import NS_PER_US
 from vaultdb.runtime.supervisor_link import LEASE_BYTES
 from vaultdb.storage.db.cache import ValueCache
@@ -162,6 +163,22 @@ def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision
         assert gateway.read_cached([KEY], ConsistencyLevel("bounded", 10)) is None
         leader.publish(LONG_US, 7, keys=[KEY])
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
+
+    at_leader(scenario)
+
+
+@pytest.mark.parametrize("binding", [(0, 0), (9_000, 0), (0, 7)])
+def test_a_collection_is_read_under_the_lease_unless_it_may_have_changed(at_leader: Any, binding: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        stored = (b"summary", 6, *binding, b"root")
+        current = ReadValues([stored], 6, 6, 0)
+        leader.cache.write({KEY: stored}, AppliedPosition(6, 6))
+        leader.publish(LONG_US, 6)
+        assert leader.gateway.read_cached([KEY], LINEARIZABLE) == current
+        for index, key, expected in ((7, b"other", None if any(binding) else current), (8, KEY, None)):
+            change = commands.txn([], [commands.StoreOp(commands.STORE, key, b"summary", b"new root", 0, 0, 0)])
+            leader.publish(LONG_US, index, keys=write_set([[1, change]])[0])
+            assert leader.gateway.read_cached([KEY], LINEARIZABLE) == expected
 
     at_leader(scenario)
 

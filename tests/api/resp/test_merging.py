@@ -12,6 +12,7 @@ from tests.api.node import LoopNode
 from tests.api.resp.node import connections_of
 from tests.api.resp.patient_client import PatientClient
 from tests.api.resp.wire import Request
+from vaultdb.api.auth import rate_limits
 from vaultdb.errors import Unavailable, Unknown
 
 
@@ -67,7 +68,9 @@ def test_a_forbidden_command_fails_alone() -> None:
 
 
 @pytest.mark.parametrize(("limit", "value"), [("writes", 1), ("written_bytes", 10)])
-def test_a_token_is_charged_for_each_merged_command(limit: str, value: int) -> None:
+def test_a_token_is_charged_for_each_merged_command(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
+    monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
+
     async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", **{limit: 30 * value})
