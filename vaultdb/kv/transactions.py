@@ -184,6 +184,9 @@ class PendingTransaction:
     def increment(self, key: bytes, delta: int | bytes, minimum: Any, maximum: Any) -> int | str:
         """Add `delta` and return the sum. The bounds have the type of `delta`. The key keeps its deadline or lease."""
         versioned = self._get(key)
+        if root_of(versioned):
+            message = f"{shown(key)} is a Redis collection, not a number"
+            raise CommandFailed(NOT_A_NUMBER, message, key=key, collection=True)
         stored = b"0" if versioned is None else versioned[VALUE_FIELD]
         if isinstance(delta, bytes):
             total: int | str = _add_decimal(key, stored, delta, minimum, maximum)
@@ -237,7 +240,7 @@ class PendingTransaction:
         keys = [key for key, target, _, _ in compares if target != RANGE and key not in self._seen]
         self._prefetched = self._state.read_all(keys)
         self._budget.prefetched_bytes += sum(
-            [len(found[VALUE_FIELD]) for found in self._prefetched.values() if found is not None]
+            [stored_bytes(found) for found in self._prefetched.values() if found is not None]
         )
 
     def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
@@ -288,7 +291,7 @@ class PendingTransaction:
         """Read and charge existing keys in chunks, and yield the highest revision in each chunk."""
         for at in range(0, len(keys), READ_KEYS):
             found = [one for one in self._state.read_all(keys[at : at + READ_KEYS]).values() if one is not None]
-            self._charge(sum([len(versioned[VALUE_FIELD]) for versioned in found]))
+            self._charge(sum(map(stored_bytes, found)))
             yield max([versioned[REVISION_FIELD] for versioned in found], default=0)
 
     def execute_op(self, op: RawArray) -> Any:
@@ -389,8 +392,6 @@ def _parse_integer(key: bytes, value: bytes) -> int:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
-    if value.startswith(MARKER):
-        raise CommandFailed(NOT_A_NUMBER, f"{shown(key)} is a Redis collection, not a number", key=key, collection=True)
     message = f"the value of {shown(key)} is {shown(value)}, which is not a signed 64-bit integer"
     raise CommandFailed(NOT_A_NUMBER, message, key=key)
 

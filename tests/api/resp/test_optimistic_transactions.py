@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.api.load.ports import Ports, with_ports
 from tests.api.node import LoopNode
 from tests.api.resp.node import connections_of
+from tests.api.resp.patient_client import PatientClient
 from tests.api.resp.test_dispatcher import Client, scenario
 from tests.api.resp.wire import encoded, replies_of
 from vaultdb import limits
@@ -19,6 +21,7 @@ from vaultdb.api.model.results import OnValues, ReadValues
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.jobs import JobOutcome, JobRefused
 from vaultdb.api.resp.txn.attempt import TxnAttempt
+from vaultdb.kv import commands
 
 
 async def ask(node: LoopNode, line: str, connections: RedisConnections | None = None) -> Any:
@@ -58,6 +61,59 @@ def test_a_result_from_a_stale_state_is_not_returned(command: str, answer: Any) 
         node = StaleFollower()
         await Client(node).ask(("SET", "n", 1, "EX", 100), ("HSET", "h", "f", 1, "g", 2), ("EXPIRE", "h", 100))
         assert await ask(node, command) == answer
+
+    scenario(run)
+
+
+@pytest.mark.parametrize(
+    "lines", ["LLEN l", "SCARD s", "ZCARD z", "XREAD STREAMS x 0", "HLEN h; LLEN l", "MULTI; LLEN l; EXEC"]
+)
+def test_collections_are_read_linearizably_in_database_1(lines: str) -> None:
+    async def run() -> None:
+        client = PatientClient(StaleFollower())
+        await client.ask(*map(str.split, ("RPUSH l a", "SADD s a", "ZADD z 1 a", "XADD x 1 f v")))
+        client.node.read_cached = lambda keys, level: (
+            None if level.needs_consensus else ReadValues([None] * len(keys), 0, 0)
+        )
+        current, pooled, stale = [
+            await PatientClient(client.node).ask(("SELECT", database), *map(str.split, lines.split(";")))
+            for database in range(3)
+        ]
+        assert current == pooled != stale
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("read", ["HGET r/h f", "GETSET r/s 2", "GETDEL r/s", "SET r/s 2 GET"])
+def test_a_block_that_reads_plain_values_neither_conflicts_nor_reads_its_other_keys(read: str) -> None:
+    async def run(ports: Ports) -> None:
+        await ports.create("desk", read=["r/"], write=[""])
+        client = await PatientClient.logged_in(ports, "desk")
+        ports.before_write = lambda: ports.backends.write(commands.put([(b"r/h", b'{"f":"1"}'), (b"r/s", b"1")]))
+        for watched, other, reply in (("r/x", "r/x", [b"1", b"OK"]), ("r/x", "w", [b"1", b"OK"]), ("r/s", "w", None)):
+            block = ("WATCH", watched), ("MULTI",), read.split(), ("SET", other, 1), ("EXEC",)
+            assert (await client.ask(*block))[-1] == reply
+
+    with_ports(run)
+
+
+def test_checking_the_types_does_not_count_towards_the_size_of_a_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        monkeypatch.setattr(limits, "COMMAND_OPERATIONS_MAX", 4)
+        lines = "MULTI", "HLEN a", "HLEN b", "INCR c", "INCR d", "EXEC"
+        assert (await PatientClient().ask(*map(str.split, lines)))[-1] == [0, 0, 1, 1]
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("hash_bytes_max", [1, 100])
+@pytest.mark.parametrize(("read", "reply"), [("HGET h f", b"1"), ("HRANDFIELD h -9000", [b"f"] * 9_000)])
+def test_a_block_writes_once_whichever_way_its_hash_is_stored(hash_bytes_max: int, read: str, reply: Any) -> None:
+    async def run() -> None:
+        client = PatientClient()
+        client.node.hash_bytes_max = hash_bytes_max
+        for count, first in enumerate(("HSET h f 1", "WATCH h"), 1):
+            assert (await client.ask(*map(str.split, (first, "MULTI", read, "INCR n", "EXEC"))))[-1] == [reply, count]
 
     scenario(run)
 

@@ -13,13 +13,15 @@ from tests.btree.store import use_tiny_pages
 from vaultdb import limits
 from vaultdb.api.gateway.pages import StoredPages
 from vaultdb.api.model.admin import UsageSpec
+from vaultdb.api.model.idempotency import from_key
 from vaultdb.api.model.levels import STALE
+from vaultdb.api.model.node import write
 from vaultdb.api.resp.commands import lookup_command
 from vaultdb.api.resp.replies import WRONG_TYPE
 from vaultdb.api.resp.txn import pages, staging
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.buffer import TxnBuffer
-from vaultdb.errors import Unavailable, Unknown
+from vaultdb.errors import AnswerTooLarge, Unavailable, Unknown
 from vaultdb.kv import commands, page_table, rows
 from vaultdb.versions import NEWEST
 
@@ -148,8 +150,8 @@ async def test_no_write_moves_a_deadline(port):
     backends = port.node.backends
     port.node.before_write = lambda: setattr(backends, "clock_ms", backends.clock_ms + 7)
     writes = "LPOP l, HSET h g 2, APPEND s 1, SET s 2 KEEPTTL, INCRBYFLOAT s 1, RENAME s t, COPY h i, RENAME l m"
-    for write in writes.split(","):
-        await port.ask(*write.split())
+    for line in writes.split(","):
+        await port.ask(*line.split())
     assert [backends.data[key][2] for key in (b"h", b"i", b"t", b"m")] == [100_001] * 4
     backends.clock_ms = 100_001
     assert await port.ask_all(("RPUSH", "m", "new"), ("TTL", "m")) == [1, -1], "an expired collection starts anew"
@@ -296,3 +298,45 @@ async def test_a_change_beyond_a_limit_changes_nothing(port, monkeypatch):
         assert "more than the limit" in await port.ask(*request)
     assert (port.pages, port.node.backends.data) == before
     assert await port.ask("LRANGE", "l", 0, -1) == ITEMS
+
+
+@pytest.mark.parametrize("line", ["COPY s {}", "SUNIONSTORE {} s"])
+@with_list
+async def test_a_transaction_stops_building_collections_at_the_limit(port, monkeypatch, line):
+    await port.ask("SADD", "s", *[item * 14 for item in ITEMS[:10]])
+    for name in ("COMMAND_BYTES_MAX", "COLLECTION_CHANGE_BYTES_MAX"):
+        monkeypatch.setattr(limits, name, 5_000)
+    built, put = [], TxnBuffer.put_collection
+    monkeypatch.setattr(TxnBuffer, "put_collection", lambda *arguments: built.append(1) or put(*arguments))
+    requests = [line.format(number).split() for number in range(12)]
+    assert "more than the limit" in (await port.ask_all(["MULTI"], *requests, ["EXEC"]))[-1]
+    assert len(built) == 4
+    assert (await port.ask_all(["MULTI"], *[requests[0], ("DEL", 0)] * 12, ["EXEC"]))[-1][1::2] == [1] * 12
+    assert (await port.ask_all(*requests, ("EXISTS", *range(12))))[-1] == 12, "a pipeline is split instead"
+
+
+@with_list
+async def test_comparing_a_range_is_charged_for_the_roots_in_it(port, monkeypatch):
+    for key in (b"r1", b"r2"):
+        port.node.backends.write(commands.txn([], [commands.StoreOp(commands.STORE, key, b"", bytes(60_000), 0, 0, 0)]))
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 100_000)
+    with pytest.raises(AnswerTooLarge):
+        await write(port.node, commands.txn([commands.compare_range(b"r", b"s", 2, 99)], []))
+
+
+@with_list
+async def test_a_plain_value_that_resembles_a_summary_keeps_its_old_results(port):
+    """Nodes of older releases accept such a value."""
+    port.node.backends.write((commands.PUT, [b"k", limits.COLLECTION_MARKER]))
+    assert "not an integer" in await port.ask("INCR", "k")
+
+
+@pytest.mark.parametrize("line", ["GETDEL k", "GETSET k new", "SET k new GET"])
+@with_list
+async def test_a_write_is_recognized_when_it_is_resent_after_an_upgrade(port, line):
+    """Release 0.4.0 executed these commands without checking for a collection."""
+    get = commands.op_get(b"k")
+    branches = ([get, commands.op_put(b"k", b"new")], [get]) if "new" in line else ([get, commands.op_delete(b"k")],)
+    await port.ask("SET", "k", "old")
+    await write(port.node, commands.txn([], *branches), from_key(b"once"))
+    assert await port.ask("VAULT.IDEMPOTENT", "once", *line.split()) == b"old"

@@ -42,9 +42,7 @@ def test_a_transaction_fails_whole_or_reports_its_writes(read):
         client = await client_with_values()
         assert (await client.ask(("MULTI",), *[read] * 5, ("APPEND", "n", 7), ("EXEC",)))[-1] == REFUSAL
         committed = (await client.ask(("MULTI",), *[read] * 5, ("INCR", "n"), ("EXEC",)))[-1]
-        is_one_command = read[0] == "GET"
-        assert committed == ([*[VALUE] * 4, REFUSAL, 1] if is_one_command else REFUSAL)
-        assert await client.ask(("EXISTS", "n")) == [is_one_command]
+        assert committed == [*[VALUE] * 4, REFUSAL, 1]
 
     scenario(run)
 

@@ -24,8 +24,8 @@ class ReadPlan(NamedTuple):
     level: ConsistencyLevel | None = None
     """The consistency level of the read, or None to use the connection's level."""
     needs_pages: bool = False
-    """Whether the command may read a collection. The plan then serves only for cached values, and `make_reply` may
-    raise TransactionNeeded. In all other cases, the command runs as a transaction.
+    """Whether the command may read a collection. The plan then serves only for cached or plain values, and
+    `make_reply` may raise TransactionNeeded. In all other cases, the command runs as a transaction.
     """
 
     @property
@@ -38,8 +38,9 @@ class ReadPlan(NamedTuple):
         return commands.txn([], self.operations())
 
     @property
-    def is_conditional(self) -> bool:
-        return self.needs_pages
+    def conditions(self) -> list[commands.Compare]:
+        """The comparisons that must hold for `operations` to execute the command."""
+        return [*map(commands.compare_plain, self.keys)] if self.needs_pages else []
 
     def operations(self) -> list[commands.Op]:
         """Return the read as operations of a transaction. Raises BadRequest or TooLarge."""
@@ -57,11 +58,13 @@ class WritePlan(NamedTuple):
     make_reply: Callable[[WriteResult], Reply]
     idempotency_key: IdempotencyKey | None = None
     """If set, the command is executed only once, however often it is sent."""
+    identity: commands.Command | None = None
+    """If set, this is compared in place of `command` to recognize a retry, which may span a rolling upgrade."""
 
     @property
-    def is_conditional(self) -> bool:
-        """Whether the command is a transaction with comparisons."""
-        return type(self.command) is commands.Txn and bool(self.command.compares)
+    def conditions(self) -> list[commands.Compare]:
+        """The comparisons that must hold for `operations` to execute the command."""
+        return self.command.compares if type(self.command) is commands.Txn else []
 
     def operations(self) -> list[commands.Op]:
         """Return the command as operations of a transaction. If it is a transaction itself, these are the operations of

@@ -200,7 +200,8 @@ COMMANDS = (
         lambda buffer, arguments: int(_hget(buffer, arguments) is not None)),
     _command("hkeys key", "Get the names of all fields", _hkeys),
     _command("hvals key", "Get the values of all fields", _hvals),
-    _command("hrandfield key [count [WITHVALUES]]", "Get random fields", _hrandfield),
+    _command("hrandfield key [count [WITHVALUES]]", "Get random fields",
+        _hrandfield, plan=lambda _: None),  # Only a transaction can divide a large sample into time slices.
     _command("hincrby key field increment", "Add an integer to a field", _hincrby, writes=True),
     _command("hincrbyfloat key field increment", "Add a decimal number to a field",
         _hincrbyfloat, writes=True),

@@ -85,8 +85,14 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     put = commands.op_put(key, value, ttl_ms=ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
     if returns_previous:
         get = commands.op_get(key)
-        return WritePlan(commands.txn([*compares, commands.compare_plain(key)], [get, put], [get]), _previous_value)
+        return _plan_exchange(key, commands.txn(compares, [get, put], [get]))
     return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None)
+
+
+def _plan_exchange(key: bytes, exchange: commands.Txn) -> WritePlan:
+    """Plan a transaction that reads a key and then changes it. If the key is a collection, it is only read."""
+    checked = commands.txn([*exchange.compares, commands.compare_plain(key)], exchange.then, exchange.then[:1])
+    return WritePlan(checked, _previous_value, identity=exchange)
 
 
 def _previous_value(result: WriteResult) -> Reply:
@@ -137,10 +143,7 @@ def _plan_mset(arguments: Arguments) -> WritePlan:
 
 def _plan_getdel(arguments: Arguments) -> WritePlan:
     key = arguments[0]
-    get = commands.op_get(key)
-    return WritePlan(
-        commands.txn([commands.compare_plain(key)], [get, commands.op_delete(key)], [get]), _previous_value
-    )
+    return _plan_exchange(key, commands.txn([], [commands.op_get(key), commands.op_delete(key)]))
 
 
 def _getex(buffer: TxnBuffer, arguments: Arguments) -> Reply:

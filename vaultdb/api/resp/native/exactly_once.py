@@ -14,6 +14,7 @@ from vaultdb.api.resp.plans import WritePlan
 from vaultdb.api.resp.replies import Reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import BadRequest
+from vaultdb.wire.codec import pack
 
 _KEY_DEPENDENT_PLANNERS = {"vault.lease": writes.plan_lease, "vault.session": writes.plan_session}
 _BATCH = "vault.batch"
@@ -37,6 +38,8 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
                 return planner(rest, idempotency_key)._replace(idempotency_key=idempotency_key)
             inner_plan = inner.plan(rest) if inner.writes and inner.plan is not None else None
             if isinstance(inner_plan, WritePlan) and inner_plan.idempotency_key is None:
+                if inner_plan.identity is not None:
+                    idempotency_key = idempotency_key._replace(request=pack(inner_plan.identity))
                 return inner_plan._replace(idempotency_key=idempotency_key)
             writes_keys = inner.writes and isinstance(inner, KeyCommand) and not inner.blocks
             if writes_keys and inner_plan is None and idempotency_key.key:

@@ -133,7 +133,7 @@ class TxnAttempt:
 
     def execute(self, count_subscribers: Callable[[bytes], int], loader: PageLoader) -> JobOutcome:
         """Execute the calls on a buffer in this process, as the script process does for a job with scripts. Raises
-        Rejected, or CommandError if the replies are too large.
+        Rejected, or CommandError if the replies or changes are too large.
         """
         buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use, loader)
         buffer.count_subscribers = count_subscribers
@@ -164,6 +164,7 @@ def _checked(reply: Reply, limit: ReplyLimit, loader: PageLoader) -> Reply:
 
 def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:
     assert call.execute is not None, "internal error: a script was run outside the script process"
+    buffer.check_size()
     return reply_or_error(call.execute, buffer)
 
 

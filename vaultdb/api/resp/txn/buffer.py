@@ -96,6 +96,8 @@ class TxnBuffer:
         self._loader = loader or pages.PageLoader()
         self._collections: dict[bytes, Collection] = {}
         """The collections that have been decoded or changed. Their values in `_changes` are out of date."""
+        self._new_bytes = 0
+        """The total size of those that have not been stored before."""
 
     @cached_property
     def random(self) -> Random:
@@ -174,6 +176,15 @@ class TxnBuffer:
         else:
             self._record_change(key, expiry or self.peek(key) or BufferedValue(b""))
             self._collections[key] = changed
+            if pages.is_new(changed):
+                self._new_bytes += changed.size_bytes
+
+    def check_size(self) -> None:
+        """Raise CommandError if the new collections alone are too large to commit. A short command such as COPY can
+        create a large one, so waiting until all pages have been encoded could exhaust the memory.
+        """
+        if self._new_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
+            raise CommandError(pages.CHANGE_TOO_LARGE)
 
     def copy(self, source: bytes, target: bytes) -> None:
         """Copy a key of any type with its ttl, if it exists. Raises CommandError if it is too large."""
@@ -223,7 +234,8 @@ class TxnBuffer:
         self._renewed.discard(key)
         self._hashes.pop(key, None)
         self._unencoded.pop(key, None)
-        self._collections.pop(key, None)
+        if (replaced := self._collections.pop(key, None)) is not None and pages.is_new(replaced):
+            self._new_bytes -= replaced.size_bytes
 
     def expire(self, key: bytes, item: BufferedValue, ttl_ms: int) -> None:
         """Give an existing key a new ttl. 0 removes its ttl."""
@@ -294,6 +306,7 @@ class TxnBuffer:
         """Return a command that applies the changes if no key that was read has changed since, or None if there are no
         changes. It may need staging. Raises LogTimeNeeded, TooLarge or CommandError.
         """
+        self.check_size()
         ops: list[commands.Op] = []
         for key, item in self._changes.items():
             if item is not None and key in self._renewed and self._commands_version >= COMMANDS_WITH_AUTHORS:

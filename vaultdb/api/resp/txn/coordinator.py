@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol, cast
 
+from vaultdb import limits
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import Node, UnrestrictedNode, write
@@ -38,6 +39,7 @@ from vaultdb.api.resp.txn.optimistic import OptimisticExecutor
 from vaultdb.api.resp.txn.scheduler import WriteScheduler
 from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
 from vaultdb.kv import commands
+from vaultdb.kv.pages import MARKER
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.wire.codec import pack
 
@@ -121,13 +123,19 @@ class TxnCoordinator:
             and (combined := _as_one_command(calls, watched, node.commands_in_use)) is not None
         ):
             command, replies_from = combined
+            checks_types = len(command.compares) > len(watched)
+            if checks_types:
+                node = charge(node, calls)  # If a key is a collection, the second attempt is not charged again.
             # The state machine fails the whole transaction where Redis fails only one command, such as INCR of a
             # non-number. Such transactions fall back to a buffer.
             with contextlib.suppress(NotANumber, OutOfRange, AnswerTooLarge, TooMuchAtOnce):
                 result = await write(node, command)
                 session.revision = max(session.revision, result.revision)
                 succeeded, results = result.body
-                return replies_from(results) if succeeded else None
+                if succeeded:
+                    return replies_from(results)
+                if not checks_types or (watched and await self._execute(node, session, [], watched) is None):
+                    return None
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
         self.begin(node, session, calls, watched, partial(_resolve_future, future))
         return (await future).replies
@@ -218,19 +226,25 @@ def _resolve_future(future: asyncio.Future[TxnResult], outcome: TxnResult | Exce
 
 def _as_one_command(
     calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState], commands_version: int
-) -> tuple[commands.Command, Callable[[list[Any]], list[Reply]]] | None:
+) -> tuple[commands.Txn, Callable[[list[Any]], list[Reply]]] | None:
     """Combine the calls into one state-machine command. Return it with a function that turns its results into replies.
 
     Return None if a call must read before it writes, or is invalid: the other calls must then still be executed.
+    The command fails if a watched key has changed, or if a call such as HGET or GETDEL meets a collection.
     """
     try:
-        plans = [plan for call in calls if (plan := call.plan()) is not None and not plan.is_conditional]
-        if len(plans) < len(calls):
+        plans = [plan for call in calls if not call.is_for_collections and (plan := call.plan()) is not None]
+        conditions = dict.fromkeys([compare for plan in plans for compare in plan.conditions])
+        if len(plans) < len(calls) or any(compare.operand != MARKER for compare in conditions):
             return None
         operations, positions_by_call = _without_repeated_reads([plan.operations() for plan in plans])
         compares = [compare_state(key, state, commands_version) for key, state in watched.items()]
         command = commands.txn(compares, operations)
     except (CommandError, Rejected):
+        return None
+    # Each condition concerns a key that an operation reads anyway, so it does not count towards the client's limits.
+    command.compares.extend(conditions)
+    if conditions and len(pack(command)) > limits.BATCH_BYTES_MAX - limits.KIB:
         return None
 
     def replies_from(results: list[Any]) -> list[Reply]:
