@@ -14,6 +14,7 @@ from tests.api.resp.patient_client import PatientClient
 from tests.api.resp.wire import Request
 from vaultdb.api.auth import rate_limits
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.kv import commands
 
 
 def commits(node: LoopNode) -> int:
@@ -52,6 +53,18 @@ def test_a_pipeline_that_is_too_large_for_one_commit_is_halved() -> None:
         client.node.messages.clear()
         assert await client.ask(*[("HINCRBY", key, "n", 1) for key in range(8)]) == [1] * 8
         assert commits(client.node) == 2
+
+    asyncio.run(run())
+
+
+def test_a_pipeline_is_soon_split_if_plain_writes_keep_changing_some_of_its_keys() -> None:
+    async def run() -> None:
+        client, rng = PatientClient(), random.Random(1)
+        client.node.before_write = lambda: client.node.backends.write(
+            commands.put([(b"%d" % key, b'{"n":"1"}') for key in rng.sample(range(40), 2)])
+        )
+        assert await client.ask(*[("HINCRBY", key, "own", 1) for key in range(40)]) == [1] * 40
+        assert commits(client.node) < 40
 
     asyncio.run(run())
 

@@ -278,14 +278,14 @@ class CommandDispatcher:
             self._task = asyncio.ensure_future(self._begin_merged(node, call))
         else:
             callback = partial(self._on_transaction_done, [call])
-            self.session.server.transactions.begin(node, self.session, [call], {}, callback)
+            self.session.server.transactions.begin(node, self.session, [call], callback)
 
     async def _begin_merged(self, node: Node, first: CommandCall) -> None:
         calls = await take_mergeable(first, self.waiting, self.session, self._merged_max)
         self._load.write_requests += sum([call.writes for call in calls[1:]])
         callback = partial(self._on_transaction_done, calls)
         try:
-            self.session.server.transactions.begin(node, self.session, calls, {}, callback)
+            self.session.server.transactions.begin(node, self.session, calls, callback)
         except Exception as error:  # noqa: BLE001  it is passed to the client
             callback(error)
 

@@ -46,6 +46,8 @@ class RedisTxn(NamedTuple):
     """The rights of the client's token. `node` enforces them."""
     ticket: Ticket | None = None
     """The ticket with which a write waits for its turn after a conflict."""
+    splits_on_conflict: bool = False
+    """Whether it fails after a few conflicts, because the caller then retries with fewer commands and keys."""
 
     def writable(self, keys: list[bytes]) -> list[bytes]:
         """Return those of `keys` that the client may write. It must not hold up the writers of any other key."""

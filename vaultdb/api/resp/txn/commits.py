@@ -172,10 +172,10 @@ class Committer:
         self._retry(attempt)
 
     def _retry(self, attempt: TxnAttempt) -> None:
-        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
+        """Schedule a new attempt after a conflict, or fail the transaction after too many."""
         attempt.conflicts += 1
-        if attempt.conflicts == ATTEMPTS_MAX:
-            reason = f"the transaction conflicted with other writes {ATTEMPTS_MAX} times, and changed nothing"
+        if attempt.conflicts == (_IMMEDIATE_ATTEMPTS if attempt.transaction.splits_on_conflict else ATTEMPTS_MAX):
+            reason = f"the transaction conflicted with other writes {attempt.conflicts} times, and changed nothing"
             advice = (
                 ""
                 if attempt.transaction.idempotency_key is None

@@ -70,16 +70,15 @@ class TxnCoordinator:
         self._executor = OptimisticExecutor(broker, script_store, script_process)
         self._scheduler = WriteScheduler(node, self._executor.begin)
 
-    def begin(
-        self,
-        node: Node,
-        session: TxnSession,
-        calls: Sequence[CommandCall],
-        watched: Mapping[bytes, KeyState],
-        callback: TxnCallback,
-    ) -> None:
-        """Begin to execute `calls` as one optimistic transaction. Raises Rejected."""
-        self._begin(_make_transaction(node, session, calls, watched), session, callback)
+    def begin(self, node: Node, session: TxnSession, calls: Sequence[CommandCall], callback: TxnCallback) -> None:
+        """Begin to execute consecutive commands of a pipeline as one optimistic transaction. If it is refused, the
+        caller must try fewer of them. Raises Rejected.
+        """
+        transaction = _make_transaction(node, session, calls, {})
+        is_charged = transaction.node is not node  # A token with limits would be charged again for the parts.
+        if len(transaction.keys) > len(calls[0].keys) and not is_charged:
+            transaction = transaction._replace(splits_on_conflict=True)
+        self._begin(transaction, session, callback)
 
     def _begin(self, transaction: RedisTxn, session: TxnSession, callback: TxnCallback) -> None:
         begin = self._scheduler.submit if transaction.writes else self._executor.begin
@@ -137,7 +136,7 @@ class TxnCoordinator:
                 if not checks_types or (watched and await self._execute(node, session, [], watched) is None):
                     return None
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
-        self.begin(node, session, calls, watched, partial(_resolve_future, future))
+        self._begin(_make_transaction(node, session, calls, watched), session, partial(_resolve_future, future))
         return (await future).replies
 
     # Writes with an idempotency key.
