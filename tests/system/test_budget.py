@@ -20,7 +20,7 @@ from vaultdb.wire.ordering import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PUT_BYTECODES = [39_200, 42_600, 59_200]
+PUT_BYTECODES = [39_200, 42_200, 58_400]
 """What `python -m bench bytecodes` last counted. Its `--tree` option shows where a difference comes from."""
 
 
@@ -28,7 +28,7 @@ PUT_BYTECODES = [39_200, 42_600, 59_200]
 def test_a_put_has_not_become_more_expensive():
     """Planted bug: storage does its housekeeping after every write."""
     for (scenario, counts), expected in zip(bytecodes.count().items(), PUT_BYTECODES, strict=True):
-        assert 0 < counts[()] <= 1.04 * expected, scenario
+        assert 0 < counts[()] <= 1.02 * expected, scenario
 
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")

@@ -126,7 +126,7 @@ class _Bootstrap:
         return self._waiter.send(self._local, ipc.API, message)
 
     def _reply_to_api(self, local: sockets.Socket) -> None:
-        """Answer the api's STATUS requests, and refuse its other requests.
+        """Answer the api's Status requests, and refuse its other requests.
 
         Messages from the storage process are ignored. It sends them again once the node has started fully.
         """

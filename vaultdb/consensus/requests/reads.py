@@ -42,7 +42,7 @@ _LINEARIZABLE = -1
 
 @dataclass(slots=True)
 class ReadIndexRequest:
-    """One READ_INDEX message of the api."""
+    """One ReadIndex message of the api."""
 
     instance_id: int
     batch: int
@@ -163,7 +163,7 @@ class PendingReads:
 
 
 class ReadIndexService:
-    """Passes the api's READ_INDEX requests to the Raft core, and replies with the confirmed read indexes."""
+    """Passes the api's ReadIndex requests to the Raft core, and replies with the confirmed read indexes."""
 
     def __init__(
         self, raft: RaftNode, replies: ApiReplies, pending: PendingReads, behind_reason: Callable[[], str | None]

@@ -1,8 +1,8 @@
 """Installs a received snapshot in storage, after the Raft core has accepted it.
 
-First the log is durably reset to begin after the snapshot. Then storage is asked to replace its state (INSTALL), and
+First the log is durably reset to begin after the snapshot. Then storage is asked to replace its state (Install), and
 subscribes from the snapshot's index. After a crash in between, storage subscribes below the start of the log, and the
-received snapshot that fits the log is installed then. INSTALL can be lost if the queue is full, so it is repeated until
+received snapshot that fits the log is installed then. Install can be lost if the queue is full, so it is repeated until
 storage subscribes.
 """
 
@@ -21,7 +21,7 @@ _REPEAT_NS = 1_000 * NS_PER_MS
 class SnapshotInstaller:
     """Asks the storage process to install a received snapshot, once the log has been reset to that snapshot.
 
-    The request (INSTALL) is repeated until storage asks for the entries that follow the snapshot.
+    The request (Install) is repeated until storage asks for the entries that follow the snapshot.
     """
 
     def __init__(self, raft: RaftNode, log: WriteAheadLog, receiver: SnapshotReceiving) -> None:
@@ -58,7 +58,7 @@ class SnapshotInstaller:
             )
 
     def retry(self, now_ns: int) -> None:
-        """Repeat an unanswered INSTALL once a second. Call this periodically."""
+        """Repeat an unanswered Install once a second. Call this periodically."""
         if not self._is_requested:
             self._repeat_at_ns = now_ns + _REPEAT_NS
         elif now_ns >= self._repeat_at_ns:
@@ -73,7 +73,7 @@ class SnapshotInstaller:
         """
         base, last = self._log.base_index, self._raft.last_index
         if self._number:
-            return False  # INSTALL follows once the reset of the log is durable
+            return False  # Install follows once the reset of the log is durable
         self._is_requested = False
         if base <= applied_index <= last:
             return True

@@ -1,6 +1,6 @@
 """Has storage make checkpoints, offers them to peers as snapshots, and serves their pieces.
 
-    prepare  sends CHECKPOINT to storage, unless a checkpoint that connects to the log exists or is being made
+    prepare  sends Checkpoint to storage, unless a checkpoint that connects to the log exists or is being made
     send     sends an OFFER with the manifest over the ordinary connection
     serve    answers a FETCH on a bulk connection: the reader thread reads the piece, and the loop sends it
 
@@ -52,7 +52,7 @@ _BACKOFF_MAX_NS = 300 * NS_PER_S
 KEEP_NS = 2 * _BACKOFF_MAX_NS
 """How long a checkpoint is kept for a peer that did not fetch it. This outlasts the longest backoff."""
 CHECKPOINT_TIMEOUT_NS = 600 * NS_PER_S
-"""Storage's reply to CHECKPOINT counts as lost after this long. Flushing and hashing 100 GiB at 200 MiB/s takes
+"""Storage's reply to Checkpoint counts as lost after this long. Flushing and hashing 100 GiB at 200 MiB/s takes
 less.
 """
 

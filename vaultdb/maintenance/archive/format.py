@@ -18,7 +18,7 @@ A file is verified by the checksum in its name. Every other object begins with t
 
     vaultdb-archive <version> <SHA-256 of the object's name, a newline and the body>
 
-The body of a segment is a msgpack array with the payload of each entry, as storage receives it (ENTRIES in
+The body of a segment is a msgpack array with the payload of each entry, as storage receives it (Entries in
 wire/ipc.py). The manifest is described in runtime/checkpoint.py.
 """
 
