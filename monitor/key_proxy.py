@@ -72,6 +72,7 @@ def create_blueprint(collector: Collector, logins: LoginSessions | None) -> Blue
 
     @blueprint.get("/keys", defaults={"path": "/keys"})
     @blueprint.get("/key/history", defaults={"path": "/history"})
+    @blueprint.get("/key/elements", defaults={"path": "/elements"})
     @blueprint.get("/key/usage", defaults={"path": "/usage"})
     @blueprint.get("/key/token", defaults={"path": "/auth/self"})
     async def pass_on(path: str) -> flask.Response:

@@ -53,6 +53,7 @@ ALLOWED: dict[str, set[str]] = {
     "api.transport": SHARED,
     "api.extensions": SHARED,
     "api.http": {
+        "api.resp.elements",
         "api.extensions",
         "api.model",
         "api.load",

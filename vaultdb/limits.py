@@ -93,6 +93,10 @@ REDIS_ANSWER_BYTES_MAX = 32 * MIB
 """The total size of the values in the reply to one command."""
 UNSUPPORTED_COMMANDS_MAX = 32
 """The number of pairs of an unsupported Redis command and its client that a node remembers."""
+ELEMENTS_PAGE_MAX = 1_000
+"""The most elements, and the most groups of a stream, in a response to GET /elements."""
+IMPORT_PARTS_TTL_MS = 24 * 3_600_000
+"""How long a partly imported collection is kept. An import can be resumed for slightly less than this."""
 COLLECTION_CHANGE_BYTES_MAX = 64 * MIB
 """The total size of the pages of collections that one command, transaction or script writes."""
 COLLECTION_WRITE_READ_BYTES_MAX = 128 * MIB

@@ -1,6 +1,7 @@
 // The panel for one key: its live value, revision, expiry and history, a download, and editing if the monitor allows it.
 // A change only succeeds if the key still has the revision that is shown, so updates pause while the user makes one.
 
+import { CollectionView, summaryOf, typeName } from "./collection_view.js";
 import { h, text } from "./dom.js";
 import { bytes as size, duration, integer } from "./format.js";
 import { KeyHistory } from "./key_history.js";
@@ -24,8 +25,10 @@ export class KeyPanel {
   #readFault = h("div");
   #writeFault = h("div");
   #before = h("div");
-  #facts = Object.fromEntries(["Revision", "Size", "Expires"].map((term) => [term, h("dd", { "data-fact": term })]));
+  #facts = Object.fromEntries(["Type", "Length", "Revision", "Size", "Expires"].map((term) => [term, h("dd", { "data-fact": term })]));
   #value = new ValueView();
+  #collection;
+  #download = button("Download");
   #edit = button("Edit …");
   #remove = button("Delete …", "key-delete");
   #field = h("textarea", { id: "key-value", rows: "8", spellcheck: "false", autocapitalize: "none" });
@@ -40,12 +43,13 @@ export class KeyPanel {
   constructor({ place, row, title, onChange }) {
     [this.#place, this.#row, this.#onChange] = [place, row, onChange];
     this.#head = h("h2", { class: "key-name", tabindex: "-1" }, title);
+    this.#collection = new CollectionView(place.key);
     this.#history = new KeyHistory(place);
-    const [download, cancel] = [button("Download"), button("Cancel")];
+    const [download, cancel] = [this.#download, button("Cancel")];
     this.#form = h("form", { class: "key-form", hidden: true }, h("label", { for: "key-value" }, "New value"), this.#field,
       h("div", { class: "key-tools" }, h("button", { type: "submit", class: "tool" }, "Save"), cancel, h("span", { class: "note" }, "Updates pause while you edit.")));
     const facts = Object.entries(this.#facts).map(([term, fact]) => h("div", {}, h("dt", {}, term), fact));
-    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#value.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#form);
+    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#value.root, this.#collection.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#form);
     this.#note.append(this.#writeFault, this.#readFault);
     this.root = h("div", {}, this.#head, this.#note, this.#before, this.#content, row ? "" : this.#history.root);
     download.addEventListener("click", () => save(this.#now.bytes, place.key));
@@ -123,11 +127,20 @@ export class KeyPanel {
       this.#form.hidden = true;
       return;
     }
-    this.#edit.hidden = this.#remove.hidden = !now.mayWrite;
+    const summary = summaryOf(textOf(now.bytes));
+    const hasElements = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
+    this.#remove.hidden = !now.mayWrite;
+    this.#edit.hidden = !now.mayWrite || hasElements;
+    this.#value.root.hidden = this.#download.hidden = hasElements;
+    this.#collection.root.hidden = !hasElements;
+    if (hasElements) this.#collection.refresh(now.revision);
     this.#showExpiry();
     if (!isNew) return;
     text(this.#facts.Revision, integer(now.revision));
-    text(this.#facts.Size, size(now.bytes.length));
+    text(this.#facts.Size, size(summary?.bytes ?? now.bytes.length));
+    this.#facts.Type.parentElement.hidden = this.#facts.Length.parentElement.hidden = !summary;
+    text(this.#facts.Type, summary ? typeName(summary) : "");
+    text(this.#facts.Length, summary ? integer(summary.length) : "");
     this.#value.show(now.bytes);
     this.#edit.disabled = textOf(now.bytes)?.includes("\r") ?? true; // a text field would change the line endings
     this.#edit.title = this.#edit.disabled ? "This value cannot be edited as text." : "";

@@ -2,12 +2,13 @@
 // #/keys?prefix=P&from=FIRST&key=K&at=T. A key that is not UTF-8 cannot be put there as text, so `bytes` identifies it.
 // `at` is a revision or a time. Without it, the page follows the store.
 
+import { previewOfKey } from "./collection_view.js";
 import { h, set, text } from "./dom.js";
 import { Folders } from "./folders.js";
 import { integer, utc } from "./format.js";
 import { KeyPanel } from "./key_panel.js";
 import { addressOf, askJson, explain, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
-import { nameOf, plain, preview } from "./plain_text.js";
+import { nameOf, plain } from "./plain_text.js";
 import { repeat } from "./repeat.js";
 import { panel, show, Table } from "./table.js";
 import { Tapes } from "./tapes.js";
@@ -37,7 +38,7 @@ export class KeysPage {
   #back = h("button", { type: "button", class: "tool" });
   #on = h("button", { type: "button", class: "tool" }, "Next →");
   #chosen = h("section", { class: "panel keys-chosen", "aria-label": "Selected key", hidden: true });
-  #table = new Table("Keys", [["Key", (row) => this.#link(row)], ["Value", preview], ["Revision", (row) => integer(row.revision), "number"]], "keys-table");
+  #table = new Table("Keys", [["Key", (row) => this.#link(row)], ["Value", previewOfKey], ["Revision", (row) => integer(row.revision), "number"]], "keys-table");
 
   constructor(root) {
     const search = h("form", { class: "keys-search", role: "search" },

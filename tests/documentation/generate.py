@@ -40,6 +40,7 @@ OTHER_CACHE_SETTINGS = {
 ROUTE_PAGES = {
     "tapes.md": ["POST /append"],
     "reads.md": ["GET /keys"],
+    "collections.md": ["GET /elements"],
     "watch.md": ["GET /watch"],
     "history.md": ["GET /history", "GET /diff", "GET /retention"],
     "disks.md": ["GET /usage", "GET /disk", "POST /compact"],

@@ -28,7 +28,7 @@ class Source:
     address = "cache:6379"
 
     def __init__(self, **answers: Any) -> None:
-        self.answers = {"TYPE": b"string", "PTTL": -1, "STRLEN": 1, "GET": b"1", **answers}
+        self.answers = {"TYPE": b"string", "PTTL": -1, "STRLEN": 1, "HLEN": 2, "GET": b"1", **answers}
 
     def execute(self, *_request: object) -> Any:
         return [b"0", [b"a"]]

@@ -60,7 +60,15 @@ class KeyBrowser:
 
 
 @pytest.mark.parametrize(
-    "path", ["/api/keys?prefix=", "/api/key?key=a", "/api/key/history?key=a", "/api/key/usage", "/api/key/token"]
+    "path",
+    [
+        "/api/keys?prefix=",
+        "/api/key?key=a",
+        "/api/key/history?key=a",
+        "/api/key/usage",
+        "/api/key/elements?key=a",
+        "/api/key/token",
+    ],
 )
 def test_only_the_users_own_token_is_forwarded_to_a_node(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, path: str

@@ -120,6 +120,40 @@ def test_keys_are_listed_in_pages(keys_cluster: KeysCluster, watched_page: Watch
     assert rows.all_inner_texts() == first
 
 
+def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page: WatchedPage, tmp_path: Path) -> None:
+    page, binary = watched_page.page, b"\xff\x00"
+    with RedisClient(keys_cluster.redis) as redis:
+        redis.execute("RPUSH", "types/list", MARKUP, binary, *range(2, 60))
+        redis.execute("SADD", "types/set", MARKUP, binary, "")
+        redis.execute("ZADD", "types/sorted set", "1.5", MARKUP, "inf", binary)
+        redis.execute("HSET", "types/hash", MARKUP, binary, "large", "x" * 2**20)
+        for number in range(3):
+            redis.execute("XADD", "types/stream", "*", "price", number, MARKUP, binary)
+        redis.execute("XGROUP", "CREATE", "types/stream", MARKUP, 0)
+        redis.execute("XREADGROUP", "GROUP", MARKUP, "c", "COUNT", 1, "STREAMS", "types/stream", ">")
+        keys_cluster.open(watched_page, "?prefix=types/", ROOT_TOKEN)
+        for kind, length in ("set", 3), ("sorted set", 2), ("hash", 2), ("stream", 3), ("list", 60):
+            page.get_by_role("link", name=f"types/{kind}", exact=True).click()
+            watched_page.wait_for_text("[data-fact=Type]", kind)
+            page.get_by_role("button", name="ff 00").first.wait_for()
+            page.get_by_role("button", name=MARKUP).first.click()
+            assert page.inner_text(".key-collection .key-value") == MARKUP
+            assert page.inner_text("[data-fact=Length]") == str(length)
+            assert f"{kind} of {length}" in page.inner_text(".keys-list")
+            assert page.locator(".key-collection :is(img, b)").count() == 0
+            assert not page.get_by_role("button", name="Edit …").is_visible()
+            if kind == "stream":
+                assert page.locator(".key-groups tbody tr > *").all_inner_texts() == [MARKUP, "1", "1", "2"]
+                assert Axe().run(page).violations_count == 0
+                page.screenshot(path=tmp_path / "stream.png")
+        for button, shown in ("Later", "26 to 50"), ("Last", "36 to 60"):
+            page.get_by_role("button", name=button, exact=True).click()
+            page.get_by_text(shown).wait_for()
+        redis.execute("LTRIM", "types/list", 30, -1)
+        page.get_by_text("6 to 30").wait_for()
+        assert page.locator(".key-elements .element").all_inner_texts() == [*map(str, range(35, 60))]
+
+
 def test_each_value_is_shown_as_it_is(keys_cluster: KeysCluster, watched_page: WatchedPage, tmp_path: Path) -> None:
     """Promise: any text is displayed literally, JSON numbers keep all their digits, and a truncated value can be
     downloaded in full.

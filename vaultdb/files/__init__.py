@@ -7,5 +7,6 @@ records.py, encoding.py               the records that all readers yield, and te
 csv_reader.py, csv_writer.py          CSV; layout.py and dialect.py detect its form, formulas.py escapes cells
 change_csv.py                         CSV of the changes of keys, which the api and the client write
 workbook.py, jsonlines.py, directory.py   the other formats
-redis_import.py                       copies from Redis, using redis_client.py and redis_cluster.py
+part_lines.py, part_writer.py         check and write the parts of collections
+redis_import.py                       copies from Redis, using the other modules named redis_*.py
 """

@@ -19,7 +19,7 @@ from vaultdb import limits
 from vaultdb.errors import shown
 from vaultdb.files import directory, disk_space, jsonlines
 from vaultdb.files.csv_writer import CsvWriter
-from vaultdb.files.records import UnreadableFile
+from vaultdb.files.records import ExportedPart, UnreadableFile
 from vaultdb.runtime import disks
 
 Rows = Iterable[tuple[str, bytes]]
@@ -116,8 +116,8 @@ def plain_values(rows: Rows) -> Iterator[tuple[str, bytes]]:
     for key, value in rows:
         if value.startswith(limits.COLLECTION_MARKER):
             raise UnreadableFile(
-                f"the key {shown(key)} is a Redis collection, whose elements cannot be exported in this format; choose"
-                " a prefix that excludes it, or use `vaultdb backup`"
+                f"the key {shown(key)} is a Redis collection, whose elements can be exported only as JSON Lines,"
+                " without --at or --archive; otherwise, choose a prefix that excludes it"
             )
         yield key, value
 
@@ -144,8 +144,9 @@ def write_json_lines(rows: Rows, stream: BinaryIO, advance: Callable[[int], None
     count = 0
     for key, value in rows:
         stream.write(jsonlines.line_of(key, value).encode())
-        count += 1
-        advance(1)
+        if not (isinstance(value, ExportedPart) and value.more):
+            count += 1
+            advance(1)
     return count
 
 

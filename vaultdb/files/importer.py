@@ -18,6 +18,7 @@ from vaultdb.files.records import (
     Fingerprint,
     ImportRecord,
     Location,
+    PartRecord,
     RecordError,
     UnreadableFile,
     format_location,
@@ -77,7 +78,9 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
         for what, pattern in odd_keys.items():
             if what not in odd and pattern.search(found.key):
                 odd[what] = f"some keys {what}, such as {shown(found.key)}"
-        if not last_wins:
+        if isinstance(found, PartRecord) and found.more:
+            repeated.skip()
+        elif not last_wins:
             repeated.add(found.key)
     if last is not None and _SUMS.search(last.key):
         odd["last"] = f"{format_location(last.location)}, the last one, looks like a row of totals: {shown(last.key)}"

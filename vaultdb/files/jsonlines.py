@@ -18,7 +18,17 @@ from pathlib import Path
 from vaultdb.errors import shown
 from vaultdb.files import encoding
 from vaultdb.files.encoding import ProgressCallback
-from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, row_key
+from vaultdb.files.part_lines import PartSequence
+from vaultdb.files.records import (
+    ExportedPart,
+    ImportRecord,
+    RecordError,
+    UnreadableFile,
+    join_key,
+    make_record,
+    row_key,
+)
+from vaultdb.kv.parts import TYPE_FIELD
 
 BASE64 = "value_base64"
 """The name of the JSON field or CSV column that holds binary values."""
@@ -103,7 +113,7 @@ def read(
     is `value`, or all fields except the key. The first record decides between these two for the whole file.
     """
     lines = encoding.lines(path, coding, advance)
-    count, is_export = 0, None
+    count, is_export, sequence = 0, None, PartSequence()
     for location, line in _objects(lines) if is_document else enumerate(lines, 1):
         if not line.strip():
             continue
@@ -124,6 +134,12 @@ def read(
             names = tuple(_name_in(fields, name) for name in keys) or (() if number_rows else ("key",))
             parts = [_text(fields, name) for name in names]
             key = join_key([*parts, row_key(count)] if number_rows else parts, separator)
+            if TYPE_FIELD in fields:
+                if values or names != ("key",) or number_rows:
+                    raise ValueError("a collection cannot be imported with --key, --value or --number-rows")
+                record = make_record(location, prefix, key, b"")
+                yield from [record] if isinstance(record, RecordError) else sequence.add(record, fields)
+                continue
             value = _value(fields, names, tuple(_name_in(fields, name) for name in values))
             if not values and names == ("key",):
                 is_export = _check_shape(fields, is_export)
@@ -132,6 +148,7 @@ def read(
             yield RecordError(location, f"not a JSON object: {error.msg} at column {error.pos + 1}")
         except (ValueError, RecursionError) as error:
             yield RecordError(location, str(error))
+    yield from sequence.end()
 
 
 def _check_shape(fields: dict[str, str], was_export: bool | None) -> bool:
@@ -151,7 +168,8 @@ def has_extra_fields(path: Path, coding: str, *, is_document: bool) -> bool:
     with suppress(ValueError, RecursionError, UnreadableFile):  # `read` reports these.
         for _, line in _objects(lines) if is_document else enumerate(lines):
             if line.strip():
-                return not fields_of(line.strip()).keys() <= _EXPORT_FIELDS
+                names = fields_of(line.strip()).keys()
+                return TYPE_FIELD not in names and not names <= _EXPORT_FIELDS
     return False
 
 
@@ -248,10 +266,11 @@ def from_base64(text: str) -> bytes:
 
 def line_of(key: str, value: bytes) -> str:
     """Format a key and value as one line of JSON. `read` can import it, provided that the key is UTF-8."""
-    fields = {}
-    for name, content in (("key", key.encode(errors="surrogateescape")), ("value", value)):
+    fields, is_part = {}, isinstance(value, ExportedPart)
+    for name, content in [("key", key.encode(errors="surrogateescape")), *([] if is_part else [("value", value)])]:
         try:
             fields[name] = content.decode()
         except UnicodeDecodeError:
             fields[f"{name}_base64"] = base64.b64encode(content).decode()
-    return json.dumps(fields, ensure_ascii=False) + "\n"
+    line = json.dumps(fields, ensure_ascii=False)
+    return f"{line[:-1]}, {value[1:].decode()}\n" if is_part else line + "\n"

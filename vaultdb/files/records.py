@@ -20,6 +20,18 @@ class ImportRecord(NamedTuple):
     value: bytes
 
 
+class PartRecord(ImportRecord):
+    """A record whose value is one part of its key (kv/parts.py)."""
+
+    more = False
+
+
+class ExportedPart(bytes):
+    """A part of a key as a JSON object, which takes the place of its value in an export."""
+
+    more = False
+
+
 class RecordError(NamedTuple):
     """The reason why the input at `location` is not a valid record. Reading continues after it."""
 
@@ -102,6 +114,9 @@ class DuplicateFinder:
         self._hashes = [array("q") for _ in range(self._PARTS)]
         self._ordinals = [array("q") for _ in range(self._PARTS)]
         self._count = 0
+
+    def skip(self) -> None:
+        self._count += 1
 
     def add(self, key: str) -> None:
         number = hash(key)

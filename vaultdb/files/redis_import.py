@@ -1,21 +1,25 @@
 """Copies the keys of a Redis server into a cluster, with their remaining time to live.
 
-Each key is set as a whole, so copying it twice is harmless. An interrupted import can therefore resume from its last
+Each key appears as a whole, so copying it twice is harmless. An interrupted import can therefore resume from its last
 cursor.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+import secrets
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import hiredis
 
 from vaultdb import limits
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.files import part_writer
 from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest
-from vaultdb.kv import hashes
+from vaultdb.files.redis_collections import KINDS, CollectionSource, as_dict
+from vaultdb.kv import hashes, parts
 from vaultdb.net.tls import Trust
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
@@ -24,6 +28,8 @@ _VALUES_AT_ONCE = 64
 """The number of values fetched together. A value that VaultDB accepts has at most 1 MiB, so they total at most 64
 MiB.
 """
+_FIELDS_AT_ONCE = 128
+"""A hash with more fields is read in pages."""
 _RETRY_TIMEOUT_MS = 30_000
 """How long writes are retried while the cluster is unavailable."""
 _PAUSE_MS = 100
@@ -107,14 +113,16 @@ def copy(
     prefix: str = "",
     overwrite: bool = False,
     persist_fields: bool = False,
+    on_part: Callable[[bytes, int, int], None] = lambda *_: None,
 ) -> Iterator[CopyProgress]:
     """Copy all keys that match `pattern`, starting at `cursor` and prepending `prefix`. Yields the progress after each
     SCAN.
 
     A key that has a different value in the target is skipped, unless `overwrite` is set. So is a hash with expiring
     fields, unless `persist_fields` is set, because only whole keys can expire here. Raises Unavailable, or Unknown if
-    the source does not respond.
+    the source does not respond. `on_part` gets the key, the part's number and the rows so far of a large collection.
     """
+    collections = _CollectionCopier(source, target, prefix.encode(), overwrite, persist_fields, on_part)
     while True:
         after, keys = source.execute("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
         cursor = int(after)
@@ -122,21 +130,77 @@ def copy(
         for first in range(0, len(keys), _VALUES_AT_ONCE):
             some = keys[first : first + _VALUES_AT_ONCE]
             entries: dict[bytes, _Entry] = {}
+            kinds: dict[bytes, bytes] = {}
             found = dict(zip(some, _fetch(source, some), strict=True))
             if not persist_fields:
                 found |= _with_field_ttls(source, found)
             for key, fetched in found.items():
                 try:
-                    if (entry := _entry(prefix.encode() + key, fetched)) is not None:
+                    if isinstance(entry := _entry(prefix.encode() + key, fetched), _Entry):
                         entries[key] = entry
+                    elif entry is not None:
+                        kinds[key] = entry
                 except ValueError as error:
                     skipped.append((key, str(error)))
             faults = _write(target, list(entries.values()), overwrite=overwrite)
-            skipped += [(key, fault) for key, fault in zip(entries, faults, strict=True) if fault is not None]
-            copied += faults.count(None)
+            outcomes = dict(zip(entries, faults, strict=True)) | collections.copy(kinds)
+            skipped += [(key, fault) for key, fault in outcomes.items() if fault is not None]
+            copied += [*outcomes.values()].count(None)
         yield CopyProgress(cursor, copied, skipped)
         if not cursor:
             return
+
+
+@dataclass
+class _CollectionCopier:
+    source: RedisClient
+    target: ImportTarget
+    prefix: bytes
+    overwrite: bool
+    persist_fields: bool
+    on_part: Callable[[bytes, int, int], None]
+
+    def copy(self, kinds: Mapping[bytes, bytes]) -> dict[bytes, str | None]:
+        """Copy keys of these types. Return, for each that still exists, None or the reason why it was left out."""
+        outcomes: dict[bytes, str | None] = {}
+        run, begun = secrets.token_hex(8), set[bytes]()
+        found = (part for key, kind in kinds.items() for part in self._parts(key, kind, outcomes))
+        for part, reply in part_writer.write(self.target, found, run, run, overwrite=self.overwrite):
+            if reply != 1 or not part.more:
+                outcomes[part.key[len(self.prefix) :]] = None if reply == 1 else EXISTS if reply == 0 else str(reply)
+            if reply == 1:
+                (begun.add if part.more else begun.discard)(part.key)
+        if begun:
+            self.target.pipeline([["DEL", *parts.temporary_keys(key)] for key in begun])
+        return outcomes
+
+    def _parts(self, key: bytes, kind: bytes, outcomes: dict[bytes, str | None]) -> Iterator[part_writer.KeyPart]:
+        """Yield the parts of a key, until it has an outcome."""
+        reader, count = CollectionSource(self.source, key), 0
+        try:
+            for part in parts.split(kind.decode(), self._fields(reader, key) if kind == b"hash" else reader.rows(kind)):
+                left_ms = -1 if part.more else reader.ask("PTTL", key)
+                if key in outcomes or left_ms in _GONE or not part.sections:
+                    return
+                packed = part._replace(ttl_ms=max(0, left_ms)).packed()
+                if len(packed) > parts.PACKED_BYTES_MAX:
+                    raise ValueError(f"an element of more than {limits.VALUE_BYTES_MAX // limits.MIB} MiB")
+                yield part_writer.KeyPart(self.prefix + key, packed, part.more)
+                count += sum(map(len, part.sections.values()))
+                self.on_part(key, part.number, count)
+        except ValueError as error:
+            outcomes[key] = str(error)
+        except hiredis.ReplyError as error:
+            if not str(error).startswith(("ERR no such key", "NOGROUP ", "NOPERM ")) and not _concerns_key(str(error)):
+                raise Unavailable(f"could not read the keys of {self.source.address}: {error}") from error
+            outcomes[key] = _reason(error)
+
+    def _fields(self, reader: CollectionSource, key: bytes) -> Iterator[parts.Row]:
+        for page in reader.scan("HSCAN"):
+            fetched = _Fetched(b"hash", reader.ask("PTTL", key), page)
+            if not self.persist_fields:
+                fetched = _with_field_ttls(self.source, {key: fetched}).get(key, fetched)
+            yield from ((parts.ELEMENTS, [*pair]) for pair in as_dict(_checked_value(fetched)).items())
 
 
 def _write(target: ImportTarget, entries: Sequence[_Entry], *, overwrite: bool) -> list[str | None]:
@@ -165,8 +229,9 @@ class _Fetched(NamedTuple):
     kind: Any
     left_ms: Any
     value: Any
-    """The value of the Redis key: bytes for a string, a list of alternating fields and values for a hash, or None if
-    the key is gone. Like the other attributes, it may be a hiredis.ReplyError instead.
+    """The value of the Redis key: bytes for a string, a list of alternating fields and values for a hash, None if the
+    key is gone, or a number if it was not fetched. Like the other attributes, it
+    may be a hiredis.ReplyError instead.
     """
     field_ttls: Any = None
     """The time to live of each field of a hash, as HPTTL returns it. None if the key is not a hash, or HPTTL was not
@@ -179,13 +244,19 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
     for key in keys:
         requests += [["TYPE", key], ["PTTL", key], ["STRLEN", key]]
     metadata = source.pipeline(requests)
+    hash_keys = [key for key, kind in zip(keys, metadata[::3], strict=True) if kind == b"hash"]
+    lengths = zip(hash_keys, source.pipeline([["HLEN", key] for key in hash_keys]), strict=True)
+    paged = {key for key, length in lengths if isinstance(length, int) and length > _FIELDS_AT_ONCE}
     wanted: list[RedisRequest] = []
     for key, kind, length in zip(keys, metadata[::3], metadata[2::3], strict=True):
         if kind == b"string" and isinstance(length, int) and length <= limits.VALUE_BYTES_MAX:
             wanted.append(["GET", key])
         else:
-            wanted.append(["HGETALL", key] if kind == b"hash" else ["PTTL", key])
-    answers = source.pipeline(wanted)
+            wanted.append(["HGETALL", key] if kind == b"hash" and key not in paged else ["PTTL", key])
+    answers = [
+        _scan_hash(source, key) if key in paged else answer
+        for key, answer in zip(keys, source.pipeline(wanted), strict=True)
+    ]
     for reply in (*metadata, *answers):
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
             raise Unavailable(f"could not list the keys of {source.address}: {reply}")
@@ -197,11 +268,24 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
     return [_Fetched(*row) for row in zip(metadata[::3], metadata[1::3], values, strict=True)]
 
 
+def _scan_hash(source: RedisClient, key: bytes) -> Any:
+    """Return the fields and values of a hash, an error, or a number if it is too large for a single value."""
+    flat, size_bytes = [], 0
+    try:
+        for page in CollectionSource(source, key).scan("HSCAN"):
+            flat += page
+            if (size_bytes := size_bytes + sum(map(len, page))) > limits.VALUE_BYTES_MAX:
+                return size_bytes
+    except hiredis.ReplyError as error:
+        return error
+    return flat
+
+
 def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> dict[bytes, _Fetched]:
     """Return the hashes in `found` with the ttls of their fields added. Field ttls exist since Redis 7.4 and
     Valkey 9.
     """
-    fields = {key: one.value[::2] for key, one in found.items() if _is_small_hash(one.value)}
+    fields = {key: one.value[::2] for key, one in found.items() if isinstance(one.value, list) and one.value}
     replies = source.pipeline([["HPTTL", key, "FIELDS", len(names), *names] for key, names in fields.items()])
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
@@ -214,10 +298,6 @@ def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> di
     return {key: found[key]._replace(field_ttls=reply) for key, reply in zip(fields, replies, strict=True)}
 
 
-def _is_small_hash(value: Any) -> bool:
-    return isinstance(value, list) and len(value) > 0 and sum(map(len, value)) <= limits.VALUE_BYTES_MAX
-
-
 def _concerns_key(error: str) -> bool:
     """Return whether a Redis error affects only one key, because that key is moving to another node, has changed its
     type, or is forbidden to this user.
@@ -225,27 +305,39 @@ def _concerns_key(error: str) -> bool:
     return error.startswith((*_MOVED, "WRONGTYPE ")) or (error.startswith("NOPERM ") and " key" in error)
 
 
-def _entry(key: bytes, fetched: _Fetched) -> _Entry | None:
-    """Convert a fetched key to an entry, or return None if it has been deleted meanwhile. Raises ValueError with the
-    reason if it cannot be copied.
-    """
+def _reason(error: hiredis.ReplyError) -> str:
+    return _MOVING if str(error).startswith(_MOVED) else str(error)
+
+
+def _checked_value(fetched: _Fetched) -> Any:
+    """Return the value without any expired fields. Raises ValueError with the reason if it cannot be copied."""
     for part in fetched:
         if isinstance(part, hiredis.ReplyError):
-            raise ValueError(_MOVING if str(part).startswith(_MOVED) else str(part))
-    kind, left_ms, value, field_ttls = fetched
+            raise ValueError(_reason(part))
+    _, left_ms, value, field_ttls = fetched
     if field_ttls:
         # A field that outlives its key loses nothing. One that is gone has expired or was deleted after it was read.
         if any(ttl_ms > 0 and not 0 <= left_ms <= ttl_ms for ttl_ms in field_ttls):
             raise ValueError(EXPIRING_FIELDS)
         value = [part for number, part in enumerate(value) if field_ttls[number // 2] not in _GONE]
+    return value
+
+
+def _entry(key: bytes, fetched: _Fetched) -> _Entry | bytes | None:
+    """Convert a fetched key to an entry. Return its type instead if it must be copied in parts, or None if it has been
+    deleted meanwhile. Raises ValueError with the reason if it cannot be copied.
+    """
+    kind, left_ms, value = fetched.kind, fetched.left_ms, _checked_value(fetched)
     if left_ms in _GONE or kind == b"none" or value is None or value == []:
         return None
-    if kind not in (b"string", b"hash"):
+    if kind not in (b"string", *KINDS):
         raise ValueError(f"a {kind.decode()}")
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
         raise ValueError(f"a key that is empty or longer than {limits.KEY_BYTES_MAX // limits.KIB} KiB")
     if isinstance(value, list):
-        value = hashes.encode_hash(dict(zip(value[::2], value[1::2], strict=True)))
+        value = hashes.encode_hash(as_dict(value))
     if not isinstance(value, bytes) or len(value) > limits.VALUE_BYTES_MAX:
+        if kind in KINDS:
+            return bytes(kind)
         raise ValueError(f"a value of more than {limits.VALUE_BYTES_MAX // limits.MIB} MiB")
     return _Entry(key, value, left_ms)

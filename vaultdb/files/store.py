@@ -15,8 +15,9 @@ from vaultdb import limits
 from vaultdb.client._core.requests import key_of
 from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client.node_http import Headers, NodeHttpClient, Response
-from vaultdb.errors import Busy, Rejected, Unavailable, Unknown, VaultError
-from vaultdb.files.records import ImportRecord
+from vaultdb.errors import BadRequest, Busy, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.files.records import ExportedPart, ImportRecord
+from vaultdb.kv.parts import TYPE_FIELD
 from vaultdb.net.tls import Trust
 from vaultdb.runtime import clock
 
@@ -121,6 +122,15 @@ class TransferStore:
         path = f"/keys?{urlencode({'prefix': prefix, **at})}"
         return self._with_retries(lambda: self._start_scan(path), Busy)
 
+    def scan_with_parts(self, prefix: str, *, ttls: bool) -> tuple[int, Iterator[tuple[str, bytes]]]:
+        """Like `scan`, but collections, and with `ttls` all keys that expire, have ExportedParts instead of a value."""
+        try:
+            return self.scan(prefix, {"elements": "true", "ttls": str(ttls).lower()})
+        except BadRequest:
+            if ttls:
+                raise
+            return self.scan(prefix)  # A node of an earlier release has neither the parameter nor collections.
+
     def _start_scan(self, path: str) -> tuple[int, Iterator[tuple[str, bytes]]]:
         failure: VaultError | None = None
         for _ in range(len(self._nodes)):
@@ -147,11 +157,18 @@ class TransferStore:
 
     @staticmethod
     def _rows(address: str, lines: Iterator[dict[str, Any]]) -> Iterator[tuple[str, bytes]]:
+        key_with_parts = None
         for row in lines:
             if "key" in row or "key_base64" in row:
                 key = row.get("key") or base64.b64decode(row["key_base64"]).decode(errors="surrogateescape")
-                value = row.get("value")
-                yield key, base64.b64decode(row["value_base64"]) if value is None else value.encode()
+                if TYPE_FIELD in row:
+                    fields = {name: one for name, one in row.items() if name not in ("key", "key_base64")}
+                    part = ExportedPart(json.dumps(fields, ensure_ascii=False).encode())
+                    part.more, key_with_parts = row["more"], key
+                    yield key, part
+                elif key != key_with_parts:
+                    value = row.get("value")
+                    yield key, base64.b64decode(row["value_base64"]) if value is None else value.encode()
             elif "count" in row:
                 return
             else:

@@ -15,4 +15,5 @@ Start with `machine`, which applies committed entries. The other modules are its
     recorded_time                 the wall-clock time of each revision
 
 `hashes` and `retention` define the encodings of Redis hashes and of retention rules, which are stored as values.
+`parts` defines the form in which collections are exported.
 """

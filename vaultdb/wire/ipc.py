@@ -40,6 +40,8 @@ REVERSE = 1
 KEYS_ONLY = 2
 COUNT_ONLY = 4
 KEEP = 8
+WITH_PAGES = 16
+"""With KEEP: the view also serves ReadPages, and stays open after the last key until it is released."""
 NO_VIEW = -1
 BUSY_VIEWS = -2
 

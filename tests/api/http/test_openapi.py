@@ -24,6 +24,7 @@ from schemathesis.specs.openapi.checks import (
 
 from tests.api.described import ARCHIVER_REPORT, DOCUMENT, ROUTES, SchemaCheckedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
+from tests.api.resp.wire import Wire
 from tests.api.server import ApiServer
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
@@ -245,6 +246,10 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     ask("GET /diff?from_revision=2")
     ask("DELETE /retention?prefix=a")
     assert ask("GET /usage?order=name&limit=1")["next"]
+    with closing(Wire(ask.cluster.ports(0)["native"])) as wire:
+        lines = ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "EXPIRE s 9000"]
+        wire.ask_all([("AUTH", ask.token), *map(str.split, lines)])
+    assert ask("GET /elements?key=s")["groups"]
     ask("GET /disk")
     ask("DELETE /keys?prefix=t")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,11 +13,14 @@ import redis
 
 from bench.harness.cluster import LocalCluster
 from bench.harness.ports import free_ports
+from tests.api.resp.mixed_data import contents, differing, fill
 from tests.api.resp.redis_server import PROGRAM, redis_cluster, redis_server
+from tests.api.resp.wire import Wire
 from tests.certificates import made_certificates
 from vaultdb.errors import BadRequest, ConfigInvalid
 from vaultdb.files import redis_import
 from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
+from vaultdb.files.redis_collections import CHANGED
 
 pytestmark = [
     pytest.mark.system,
@@ -65,8 +69,50 @@ def test_the_keys_of_a_redis_are_copied(node: LocalCluster, source: redis.Redis,
     check(target)
 
 
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("elements", [25_000, 1_000_000])
+def test_all_types_are_imported_exported_and_imported_again(node, target, tmp_path, elements):
+    file = str(tmp_path / "keys.jsonl")
+    with redis_server() as port, closing(Wire(port)) as theirs, closing(Wire(node.ports(0)["native"])) as ours:
+        fill(theirs, elements // 5)
+        expected = contents(theirs)
+        for _ in range(2 if elements < 1_000_000 else 1):  # A second run finds that every key is equal.
+            done = node.launch("import-redis", f"redis://127.0.0.1:{port}", timeout_s=600)
+            assert done.stdout == f"copied: {len(expected)}\n"
+        assert ("list: 40,000 elements so far" in done.stderr) == (elements == 1_000_000)
+        assert target.get("json").startswith(b"{")
+        node.launch("export", file, "--ttls", timeout_s=600)
+        target.flushdb()
+        node.launch("import", file, timeout_s=600)
+        assert differing(expected, contents(ours)) == []
+
+
+def test_no_half_of_a_collection_is_left(node, source, target):
+    def copy(on_part):
+        writer = redis_import.ImportTarget([RedisAddress("127.0.0.1", node.ports(0)["native"])])
+        with RedisClient(address_of(url_of(source))[0]) as client, closing(writer):
+            return [
+                one for step in redis_import.copy(client, writer, pattern="q", on_part=on_part) for one in step.skipped
+            ]
+
+    source.rpush("q", *range(9_000))
+    try:
+        assert copy(lambda *_: source.lset("q", 100, "new")) == [(b"q", CHANGED)]
+        assert target.keys() == []
+        with pytest.raises(SystemExit):
+            copy(lambda *_: sys.exit())
+        assert target.keys() == [b"q.vaultdb-import", b"q.vaultdb-import-progress"]
+        assert copy(lambda *_: None) == []
+        assert target.lrange("q", 0, -1) == source.lrange("q", 0, -1)
+        target.rpop("q")
+        assert copy(lambda *_: None) == [(b"q", redis_import.EXISTS)]
+        assert target.keys() == [b"q"]
+    finally:
+        source.delete("q")
+
+
 def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
-    source.lpush("odd:list", "x")
+    source.lpush("odd:list", "x" * (1 << 23))
     source.set("odd:large", b"x" * ((1 << 20) + 1))
     source.set("odd:good", "x")
     source.set("odd:long", "x", ex=11 * 366 * 24 * 3600)
@@ -77,11 +123,16 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     assert done.returncode == 1
     latest = "the maximum is 316224000 seconds (ten years)"
     long = f"ERR invalid expire time in 'set' command: {latest}"
-    messages = ["copied: 1", f"left out, {long}: 1", "left out, a list: 1", "left out, a value of more than 1 MiB: 1"]
+    messages = [
+        "copied: 1",
+        f"left out, {long}: 1",
+        "left out, a value of more than 1 MiB: 1",
+        "left out, an element of more than 1 MiB: 1",
+    ]
     assert sorted(done.stdout.splitlines()) == messages
     named = {line for line in done.stderr.splitlines() if line.startswith("left out")}
     assert named == {
-        "left out: odd:list (a list)",
+        "left out: odd:list (an element of more than 1 MiB)",
         "left out: odd:large (a value of more than 1 MiB)",
         f"left out: odd:long ({long})",
     }

@@ -22,14 +22,20 @@ class StoredPages:
     """Implements `PageReader`, which documents the methods."""
 
     def __init__(
-        self, storage: IpcChannel, reads: ReadBatcher, cache: CacheReader | None, timeout_ns: int, keys: Sequence[bytes]
+        self,
+        storage: IpcChannel,
+        reads: ReadBatcher,
+        cache: CacheReader | None,
+        timeout_ns: int,
+        keys: Sequence[bytes],
+        view: int = 0,
     ) -> None:
         self._storage = storage
         self._reads = reads
         self._cache = cache
         self._timeout_ns = timeout_ns
         self._keys = keys
-        self._view = 0
+        self._view = view
 
     @property
     def has_view(self) -> bool:

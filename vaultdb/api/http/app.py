@@ -22,7 +22,7 @@ from vaultdb.api.extensions.loading import Extension, load_extensions
 from vaultdb.api.extensions.views import warn_of_cross_site_write
 from vaultdb.api.http import openapi
 from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, marker_of, rights_of
-from vaultdb.api.http.blueprints import archiver, cluster, docs, history, keys, leases, node, ranges, tokens
+from vaultdb.api.http.blueprints import archiver, cluster, docs, elements, history, keys, leases, node, ranges, tokens
 from vaultdb.api.http.protocol import checks, head, request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -32,7 +32,9 @@ from vaultdb.api.http.signature import Signature
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 
-BLUEPRINTS = [module.blueprint for module in (docs, keys, ranges, history, leases, node, cluster, archiver, tokens)]
+BLUEPRINTS = [
+    module.blueprint for module in (docs, keys, ranges, elements, history, leases, node, cluster, archiver, tokens)
+]
 _ERROR_CODES = {
     kind.http_status: kind.code
     for kind in (errors.BodyTimeout, errors.TooLarge, errors.UnsupportedMedia, errors.Busy, errors.Unavailable)

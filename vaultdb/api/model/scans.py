@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from vaultdb.api.model.chunks import ChunkSource
 from vaultdb.api.model.levels import LINEARIZABLE, REVISION_MAX, ConsistencyLevel
@@ -15,6 +15,11 @@ T = TypeVar("T")
 
 Row = tuple[bytes, bytes | None, int]
 """One key of a scan: the key, its value and its revision. The value is None if only keys were requested."""
+
+Expander = Callable[[list[Row], Any], AsyncIterator[list[Row] | bytes]]
+"""Yields the rows of a stream, with further chunks between them. Its second argument is a function that returns a
+PageReader for some of their keys, which uses the scan's snapshot and must not be closed.
+"""
 
 PAGE_KEYS_DEFAULT = 1_000
 PAGE_KEYS_MAX = 10_000
@@ -47,6 +52,7 @@ class ScanSpec(NamedTuple):
     """
     is_final: bool = False
     """Whether the scan ends once it has returned `limit` keys, so that no cursor is kept for the rest of the range."""
+    expand: Expander | None = None
 
 
 class ScanState(NamedTuple):

@@ -18,6 +18,7 @@ GET and SET translate to a single read or write (plans.py), so they need no tran
     lua/, pubsub/                        scripts; messages and keyspace notifications
     merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
     databases.py, prefixing.py           the databases of SELECT, and the commands of those that have a key prefix
+    elements.py                          reads collections for the HTTP API
     unsupported.py                       counts unsupported commands
     long_replies.py                      encodes replies with many elements in time slices
     sentinel.py                          directs Sentinel clients to a node that works

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from vaultdb import decimals
+from vaultdb import decimals, limits
 from vaultdb.cli import completion, output
 from vaultdb.cli.connection import EXIT_NO, data_command, exit_with_error
 from vaultdb.cli.console import DataCommand
@@ -51,7 +51,7 @@ def _read_level(stale: bool) -> Read:
 def get(
     client: Client[bytes], key: str, as_json: bool, as_hex: bool, raw: bool, stale: bool, moment: Moment | None
 ) -> None:
-    """Show the value of KEY. Exit status 3 if there is no such key."""
+    """Show the value or the elements of KEY. Exit status 3 if there is no such key."""
     output.check_output_options(as_json=as_json, as_hex=as_hex)
     if moment is None:
         entry = client.entry(key, read=_read_level(stale))
@@ -59,6 +59,10 @@ def get(
         entry = client.using(read=_read_level(stale)).at(moment).entry(key)
     if entry.value is None:
         exit_with_error(f"there {'is' if moment is None else 'was'} no key {key!r}", EXIT_NO)
+    elif entry.value.startswith(limits.COLLECTION_MARKER) and moment is None and not raw:
+        from vaultdb.cli.data.elements import print_elements
+
+        print_elements(client, key, _read_level(stale), as_json=as_json, as_hex=as_hex)
     elif as_json:
         output.print_json(output.document(key, entry.value, revision=entry.revision))
     elif as_hex:

@@ -39,11 +39,14 @@ def target_format(file: str, requested: str | None) -> FileFormat:
 def run(
     options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: FileFormat, writer: CsvWriter,
     *, prefix: str, strip_prefix: bool, coding: str, moment: int | datetime | None, archive: str | None,
-    timeline: str | None, force: bool, as_json: bool,
+    timeline: str | None, force: bool, as_json: bool, ttls: bool,
 ) -> None:  # fmt: skip
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
     if is_stream and kind == "directory":
         raise click.UsageError("--format directory cannot write to a stream or a device; specify a directory.")
+    has_parts = kind == "jsonl" and moment is None and archive is None
+    if ttls and not has_parts:
+        raise click.UsageError("--ttls requires JSON Lines, and cannot be combined with --at or --archive.")
     report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
     with (
         common.json_report_on_error(report, as_json=as_json, err=is_stream),
@@ -59,7 +62,7 @@ def run(
                 store, _ = resources.enter_context(common.open_store(options, nodes, cacert))
                 total = store.count(prefix) if moment is None else None
                 at = {} if moment is None else moment_parameter(moment, "at_revision", "at")
-                revision, found = store.scan(prefix, at)
+                revision, found = store.scan_with_parts(prefix, ttls=ttls) if has_parts else store.scan(prefix, at)
             else:
                 from vaultdb.cli.transfer import archived  # imported late, because it loads RocksDB
 

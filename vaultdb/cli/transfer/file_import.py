@@ -5,18 +5,20 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+from collections.abc import Callable
 from typing import Any, cast
 
 import click
 
 from vaultdb import limits
 from vaultdb.cli.options import ClusterOptions
-from vaultdb.cli.transfer import common
+from vaultdb.cli.transfer import common, redis_copy
 from vaultdb.errors import VaultError
 from vaultdb.files import importer, journal, sources
 from vaultdb.files.importer import CheckResult
 from vaultdb.files.journal import ImportJournal
 from vaultdb.files.layout import ImportOptions
+from vaultdb.files.part_writer import MixedSink, Pipelined
 from vaultdb.files.records import RecordError, UnreadableFile, pluralize
 from vaultdb.files.sources import ImportSource
 from vaultdb.files.store import TransferStore
@@ -56,7 +58,15 @@ def run(
         if cluster is None:
             message = f"{file}: {pluralize(checked.records, 'row')} can be written. Nothing was written yet."
         else:
-            _write(*cluster, source, checked, report, resume=resume, restart=restart)
+            _write(
+                *cluster,
+                lambda: stack.enter_context(redis_copy.target(options, nodes, cacert)),
+                source,
+                checked,
+                report,
+                resume=resume,
+                restart=restart,
+            )
             if report["written"] and not report["revision"]:
                 message = f"{file}: there was nothing to write, because an earlier import has written all rows."
             else:
@@ -68,6 +78,7 @@ def run(
 def _write(
     store: TransferStore,
     cluster_id: str,
+    connect: Callable[[], Pipelined],
     source: ImportSource,
     checked: CheckResult,
     report: dict[str, Any],
@@ -101,7 +112,9 @@ def _write(
         with common.progress_bar(
             "import", checked.records - current.written, "rows", common.PROGRESS_ROWS_MIN
         ) as advance:
-            report["revision"] = importer.write(source, checked, store, current, advance)
+            report["revision"] = importer.write(
+                source, checked, MixedSink(store, connect, current.name), current, advance
+            )
     except (KeyboardInterrupt, SystemExit, VaultError, OSError) as error:
         click.echo(
             f"{current.written:,} of {checked.records:,} rows written. {_resume_advice(current, error)}", err=True

@@ -143,6 +143,7 @@ def import_file(
 @click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys at this revision or time.")
 @click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read the keys from an archive, not the cluster.")
 @TIMELINE
+@click.option("--ttls", is_flag=True, help="JSON Lines: keep the TTLs of all keys, not only those of collections.")
 @click.option("--force", is_flag=True, help="Replace an existing FILE.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def export_file(
@@ -150,7 +151,7 @@ def export_file(
     file: str, kind: str | None, prefix: str, strip_prefix: bool, coding: str,
     delimiter: str | None, keys: tuple[str, ...], separator: str, columns: tuple[str, ...],
     is_one_way: bool, is_base64: bool, moment: int | datetime | None, archive: str | None, timeline: str | None,
-    force: bool, as_json: bool,
+    ttls: bool, force: bool, as_json: bool,
 ) -> None:  # fmt: skip
     """Export keys to CSV, JSON Lines or a directory of files. FILE can be - for standard output.
 
@@ -179,7 +180,7 @@ def export_file(
     file_export.run(
         options, nodes, cacert, file, kind, writer,
         prefix=prefix, strip_prefix=strip_prefix, coding=coding, moment=moment, archive=archive, timeline=timeline,
-        force=force, as_json=as_json,
+        ttls=ttls, force=force, as_json=as_json,
     )  # fmt: skip
 
 

@@ -18,6 +18,8 @@ from vaultdb.files.redis_import import ImportTarget
 from vaultdb.maintenance import progress
 from vaultdb.net.tls import Trust
 
+_PARTS_PER_REPORT = 10
+
 
 @contextlib.contextmanager
 def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Iterator[ImportTarget]:
@@ -64,6 +66,7 @@ def run(
                         prefix=prefix,
                         overwrite=overwrite,
                         persist_fields=persist_fields,
+                        on_part=_report_part,
                     ):
                         for key, reason in step.skipped:
                             click.echo(f"left out: {output.printable(key)} ({reason})", err=True)
@@ -83,6 +86,12 @@ def run(
     if redis_import.EXPIRING_FIELDS in skipped:
         click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
     return not skipped
+
+
+def _report_part(key: bytes, number: int, rows: int) -> None:
+    """Show the progress within a large collection, during which the count of keys stands still."""
+    if not (number + 1) % _PARTS_PER_REPORT:
+        click.echo(f"{output.printable(key)}: {rows:,} elements so far", err=True)
 
 
 def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAddress], int]:

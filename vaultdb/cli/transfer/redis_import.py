@@ -23,7 +23,7 @@ def import_redis(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
     url: str, pattern: str, prefix: str, overwrite: bool, persist_fields: bool, cursor: str,
 ) -> None:  # fmt: skip
-    """Copy strings and hashes from a Redis server or Redis Cluster.
+    """Copy the keys of a Redis server or Redis Cluster.
 
     URL is its address, such as redis://localhost:6379/0, or rediss:// for TLS. Keys that cannot be copied are listed,
     and the exit status is then 1.

@@ -204,7 +204,8 @@ class ScanScheduler:
             if not self._reserve_view(now_ns):
                 self._refuse(scan, ipc.BUSY_VIEWS)
                 return
-            saved = _SavedView(self._engine.view(scan.end), next(self._numbers), now_ns, now_ns)
+            view = self._engine.view_with_history() if scan.flags & ipc.WITH_PAGES else self._engine.view(scan.end)
+            saved = _SavedView(view, next(self._numbers), now_ns, now_ns)
             self._saved[saved.number] = saved
         if saved is not None:
             saved.scans += 1
@@ -265,7 +266,7 @@ class ScanScheduler:
         found = running.count if scan.flags & ipc.COUNT_ONLY else len(running.rows)
         self._counters.scans_total += 1
         self._counters.scan_keys_total += found
-        keep_view = running.more and bool(scan.flags & ipc.KEEP)
+        keep_view = bool(scan.flags & (ipc.KEEP if running.more else ipc.WITH_PAGES))
         view = self._end(running, now_ns, keep_view)
         index, revision, _ = running.position
         self._reply(

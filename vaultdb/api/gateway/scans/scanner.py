@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import TypeVar
 
 from vaultdb import limits
@@ -29,7 +30,7 @@ from vaultdb.api.model.scans import (
 )
 from vaultdb.errors import Unavailable, VaultError
 from vaultdb.runtime import loop_slices
-from vaultdb.runtime.clock import deadline_after_ms, ms_until
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, ms_until
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
@@ -121,7 +122,11 @@ class Scanner:
             scan = self._begin(spec)
             resources.callback(scan.close)
             rows = await scan.next(min(limit, FETCH_KEYS), self.deadline_ns)
-            return ScanStream(self, scan, rows, limit, encoder, resources.pop_all(), is_final=spec.is_final)
+            stream = ScanStream(self, scan, rows, limit, encoder, resources.pop_all(), is_final=spec.is_final)
+        if (expand := spec.expand) is not None:
+            reader_of = partial(self.views.page_reader, scan.cursor.view, self._timeout_ms * NS_PER_MS)
+            stream.steps = lambda rows: expand(rows, reader_of)
+        return stream
 
     async def keys(self, spec: ScanSpec) -> ipc.Page:
         """Read up to `spec.limit` keys, without values, from the start of a range or, with `spec.reverse`, from its
@@ -186,7 +191,7 @@ class Scanner:
             if begin.view:
                 return ViewScan(self.views, begin, ConsistencyLevel())
             return HistoricalScan(self._history, begin, STALE._replace(min_revision=begin.revision), None, spec.limit)
-        flags = ipc.REVERSE * spec.reverse + ipc.KEYS_ONLY * spec.keys_only
+        flags = ipc.REVERSE * spec.reverse + ipc.KEYS_ONLY * spec.keys_only + ipc.WITH_PAGES * bool(spec.expand)
         begin = ScanCursor(0, 0, spec.revision, *spec.range, flags, spec.revision_at_least, spec.level.name)
         if spec.revision == ipc.NOW and spec.time_ms is None:
             return ViewScan(self.views, begin, spec.level)
@@ -219,6 +224,9 @@ class ScanStream:
         scan's storage snapshot and its place in the limit on concurrent streams.
         """
         self.state = _state_of(scan)
+        self.steps: Callable[[list[Row]], AsyncIterator[list[Row] | bytes]] = lambda rows: loop_slices.steps(
+            "scan", rows
+        )
         self._encoder = encoder
         self._scans = scans
         self._scan = scan
@@ -238,8 +246,8 @@ class ScanStream:
                 wanted = min(self._limit - count, FETCH_KEYS)
                 if self._scan.more and wanted:
                     self._prefetch = asyncio.ensure_future(self._scan.next(wanted, self._scans.deadline_ns))
-                async for part in loop_slices.steps("scan", rows):
-                    for chunk in self._encoder.rows(part):
+                async for part in self.steps(rows):
+                    for chunk in [part] if isinstance(part, bytes) else self._encoder.rows(part):
                         yield chunk
                 if self._prefetch is None:
                     break

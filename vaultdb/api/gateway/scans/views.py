@@ -8,10 +8,12 @@ expired. A view keeps memtables in memory and old files on disk, so views are li
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Sequence
 
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.pages import StoredPages
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.scans.cursors import ScanCursor
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
@@ -74,6 +76,10 @@ class ViewRegistry:
         if page.view < 0:
             raise Busy("too many scans are in progress on this node; try again later")
         return page
+
+    def page_reader(self, view: int, timeout_ns: int, keys: Sequence[bytes]) -> StoredPages:
+        """Return a reader for the snapshot of a scan with the flag WITH_PAGES."""
+        return StoredPages(self._storage, self._reads, None, timeout_ns, keys, view)
 
     def on_page(self, page: ipc.Page) -> None:
         """Handle a page of a scan from storage. If its request has been abandoned, release the snapshot that storage
@@ -154,7 +160,9 @@ class ViewScan:
             page = await self._views.fetch_page(cursor.view, fields, 0, 0, deadline_ns)
             if (page.applied_index, page.revision) != (cursor.applied_index, cursor.revision):
                 raise CursorExpired("the cursor has expired; start the scan again without it")
-        if page.more and page.view <= 0:  # the rest could only be read from a different state
+        if (
+            page.more or cursor.flags & ipc.WITH_PAGES
+        ) and page.view <= 0:  # the rest could only be read from a different state
             raise CursorExpired("the scan's snapshot is no longer available on this node; start the scan again")
         self.more = page.more
         if not page.more:

@@ -2,6 +2,7 @@
 
 keys.py      reads and writes of keys, transactions and batches
 ranges.py    scans, watches and deletions of ranges
+elements.py  the elements of Redis collections
 history.py   earlier revisions, and retention rules
 leases.py    leases and sessions
 node.py      the status, metrics and disk of this node

@@ -1,5 +1,6 @@
 """Scans, watches and deletions of ranges of keys."""
 
+from functools import partial
 from typing import Annotated
 
 from flask import Blueprint, g
@@ -10,6 +11,7 @@ from vaultdb.api.http.access import KEYS, commit, current_node, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import STATE, WatchHeaders, WriteHeaders
 from vaultdb.api.http.models.queries import Flag, Key, LevelQuery, RangeQuery, Revision, Time, between
+from vaultdb.api.http.operations import exports
 from vaultdb.api.http.protocol import json_rows, ndjson, responses, sse
 from vaultdb.api.http.protocol.checks import JSON_TYPE, weights
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -40,12 +42,18 @@ class ScanQuery(LevelQuery, RangeQuery):
     revision_at_least: Revision = Field(0, description="Skip keys that were last written before this revision.")
     at_revision: Revision | None = Field(None, description="Read the range as it was at this revision.")
     at: Time | None = Field(None, description="Read the range as it was at this time, such as `2026-12-20T10:32:00Z`.")
+    elements: Flag = Field(False, description="In a stream, send the parts of each collection before its row.")
+    ttls: Flag = Field(False, description="With `elements`, also send a part for each other key that has a TTL.")
 
     def spec(self) -> ScanSpec:
         if self.cursor is not None:
             others = self.model_fields_set - {"cursor", "limit", "final"}
             self.refuse(*others, because="cannot be combined with cursor=, which keeps the options of the first page")
             return ScanSpec(limit=self.limit, cursor=self.cursor, is_final=self.final)
+        if self.elements:
+            self.refuse("limit", "count", "keys_only", "at_revision", "at", because="cannot be combined with elements=")
+        elif self.ttls:
+            raise BadRequest("ttls=true requires elements=true")
         if self.count:
             self.refuse("limit", "keys_only", "reverse", "final", because="cannot be combined with count=true")
         revision, time_ms = self.moment("at_revision", "at")
@@ -81,9 +89,13 @@ async def scan(
         return responses.page(JSON_TYPE, b'{"revision": %d, "count": %d}' % (reply.revision, reply.keys), headers)
     stream_weight, page_weight = weights(g.caller.headers.get(b"accept", b""), ndjson.MEDIA_TYPE.encode(), JSON_TYPE)
     if 0 < stream_weight >= page_weight:
+        if query.elements:
+            spec = spec._replace(expand=partial(exports.with_parts, await current_node.log_time_ms(), query.ttls))
         stream = await current_node.scans.stream(spec, ndjson.Encoder())
         fields = [("Cache-Control", "no-store"), *responses.text_headers(responses.state_headers(*stream.state))]
         return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)
+    if query.elements:
+        raise BadRequest(f'elements=true requires the header "Accept: {ndjson.MEDIA_TYPE}"')
     if (query.limit or 0) > PAGE_KEYS_MAX:
         raise BadRequest(
             f'the parameter "limit" must be a number from 1 to {PAGE_KEYS_MAX};'

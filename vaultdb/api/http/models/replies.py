@@ -4,7 +4,7 @@ For speed, replies with keys and values are encoded without their models. tests/
 models with the replies of a real node.
 """
 
-from typing import Annotated, Literal, NotRequired, Required
+from typing import Annotated, Any, Literal, NotRequired, Required
 
 from pydantic import Field
 from typing_extensions import TypeAliasType, TypedDict
@@ -199,7 +199,39 @@ class CompactedEvent(DroppedEvent):
     oldest_revision: int
 
 
-ScanLine = TypeAliasType("ScanLine", AtRevision | Row | ScanEnd | ScanFailure)
+class KeyPart(_Key, total=False):
+    """Some elements of a key, as in a line of `vaultdb export`."""
+
+    vaultdb_type: Required[str]
+    part: Required[int]
+    more: Required[bool]
+    ttl_ms: int
+    elements: list[Any]
+    counters: list[Any]
+    groups: list[Any]
+    consumers: list[Any]
+    pending: list[Any]
+
+
+class ConsumerGroup(TypedDict):
+    name: str | dict[str, str]
+    consumers: int
+    pending: int
+    last_delivered_id: str
+    lag: Annotated[int | None, doc("The number of undelivered entries, or null if deletions have made it unknown.")]
+
+
+@example(revision=4711, type="list", length=2, elements=["a", "b"], next=None)
+class Elements(TypedDict):
+    revision: Annotated[int, doc("The key's revision. Pages with the same revision are consistent with each other.")]
+    type: Literal["list", "set", "zset", "hash", "stream"]
+    length: int
+    elements: Annotated[list[Any], doc('Strings or arrays, depending on the type. Binary data is `{"base64": …}`.')]
+    next: Annotated[int | None, doc("Send it as `offset` for the next page.")]
+    groups: NotRequired[list[ConsumerGroup]]
+
+
+ScanLine = TypeAliasType("ScanLine", AtRevision | Row | KeyPart | ScanEnd | ScanFailure)
 WatchEvent = TypeAliasType("WatchEvent", ChangeEvent | ProgressEvent | CompactedEvent | DroppedEvent)
 
 

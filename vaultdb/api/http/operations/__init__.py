@@ -1,5 +1,6 @@
 """Turns validated requests into commands, and results into responses, for both the views and the fast path.
 
 reads.py, writes.py          reads and writes of keys
+exports.py                   the elements of collections in a streamed scan
 transactions.py, batches.py  the JSON of transactions and batches
 """

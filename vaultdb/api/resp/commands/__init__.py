@@ -11,6 +11,7 @@ from vaultdb.api.resp.commands import (
     connection,
     expiry,
     hashes,
+    importing,
     keys,
     keyspace,
     lists,
@@ -39,7 +40,7 @@ from vaultdb.api.resp.replies import CommandError, wrong_arity
 _FAMILIES = (
     strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, sentinel,
     clients, reads, writes, watches, lists, sets, sorted_sets, sorted_set_ranges, sorted_set_algebra, streams,
-    stream_reads, stream_groups, stream_pending,
+    stream_reads, stream_groups, stream_pending, importing,
 )  # fmt: skip
 COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS

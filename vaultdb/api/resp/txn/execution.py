@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
@@ -18,11 +18,13 @@ from vaultdb.api.resp.lua.jobs import JobOutcome
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.pages import PageLoader
-from vaultdb.errors import shown
+from vaultdb.errors import Unavailable, shown
 from vaultdb.kv.pages import ID_BYTES
 from vaultdb.kv.store import root_of
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.logs import logger
+
+_T = TypeVar("_T")
 
 
 class CollectionChanged(Exception):
@@ -81,6 +83,25 @@ class Execution:
             f"ERR the collection {shown(key)} is damaged on this node: one of its pages is missing; rebuild the node"
             " if other nodes can read the collection, or else restore a backup"
         )
+
+
+def view_loader(reader: PageReader, key: bytes) -> PageLoader:
+    """Return a loader for a function in `run_suspendable`. `reader` must have a view."""
+
+    def fetch(addresses: list[bytes]) -> list[bytes]:
+        pages: list[Any] = _wait_for(reader.fetch(addresses))
+        if None in pages:
+            raise Unavailable(f"the collection {shown(key)} is damaged on this node: one of its pages is missing")
+        return pages
+
+    return PageLoader(fetch, _pause)
+
+
+async def run_suspendable(function: Callable[[], _T]) -> _T:
+    """Call a function that may have to wait for pages, outside a transaction."""
+    child = greenlet(function)
+    child.gr_context = getcurrent().gr_context
+    return cast(_T, await _resume(child, child.switch()))
 
 
 async def _resume(child: greenlet, awaited: Any) -> JobOutcome:

@@ -1,0 +1,87 @@
+"""The elements of collections through HTTP, `vaultdb get` and JSON Lines, on a real node."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+import pytest
+
+from tests.api.resp.mixed_data import contents, differing, fill
+from tests.api.resp.wire import Wire
+from tests.processes import PATIENCE_S, wait_until
+from vaultdb.files.part_writer import KeyPart, write
+from vaultdb.files.redis_client import RedisAddress, RedisClient
+from vaultdb.files.store import TransferStore
+
+pytestmark = pytest.mark.system
+COUNT = 4_100
+
+
+@pytest.fixture(scope="module")
+def wire(node):
+    with closing(Wire(node.ports(0)["native"])) as wire:
+        wire.ask("SELECT", 3)
+        fill(wire, COUNT)
+        yield wire
+        wire.ask_all([("SELECT", 0), ("FLUSHALL",)])
+
+
+def test_pages(node, wire):
+    def get(query):
+        return node.request(0, "GET", f"/elements?key=__redis_db3__/{query}")
+
+    page = get("list&offset=7&limit=2").json
+    assert page | {"revision": 0} == {"revision": 0, "type": "list", "length": COUNT, "elements": ["7", "8"], "next": 9}
+    assert [get("list&offset=99999").json[name] for name in ("elements", "next")] == [[], None]
+    assert get("zset&limit=2").json["elements"] == [["low", "-inf"], ["0", 0]]
+    assert get("odd&limit=2").json["elements"] == ["", {"base64": "/wA="}]
+    assert get("json&offset=1&limit=1").json["elements"] == [["2", "3"]]
+    assert get("hash&limit=1000").json["next"] < 1_000, "a page is also limited in bytes"
+    group = {"name": "g", "consumers": 3, "pending": 94, "last_delivered_id": "95-1", "lag": COUNT + 1 - 95}
+    assert get("stream").json["groups"][0] == group
+    assert [get(query).status for query in ("none", "text", "list&limit=1001")] == [404, 400, 400]
+
+
+def test_get_prints_the_elements(node, wire):
+    def get(key, *options):
+        return node.launch("get", f"__redis_db3__/{key}", *options).stdout.splitlines()
+
+    assert get("list") == [*map(str, range(COUNT))]
+    assert get("zset", "--hex", "--stale")[:2] == ["6c6f77\t-inf", "30\t0"]
+    assert get("stream")[0] == "1-0\tf\t0\tf\tagain"
+    assert json.loads(*get("small:1", "--json"))["elements"] == ["1"]
+
+
+def test_an_export_is_imported_unchanged(node, wire, tmp_path):
+    expected, file = contents(wire), str(tmp_path / "keys.jsonl")
+    done = node.launch("export", file, "--prefix", "__redis_db3__/", "--strip-prefix", "--ttls")
+    assert f"{len(expected)} keys" in done.stdout
+    with closing(Wire(node.ports(0)["native"])) as copy:
+        copy.ask_all([("SELECT", 4), ("RPUSH", "list", "old"), ("SET", "set", "old")])
+        node.launch("import", file, "--prefix", "__redis_db4__/")
+        assert differing(expected, contents(copy)) == []
+    assert node.launch("export", "-", "--prefix", "__redis_db3__/text").stdout.endswith('"value": "x"}\n')
+
+
+def test_an_export_shows_one_revision(node, wire):
+    """The first key fills the socket's buffers, so the node reads the second only after it has changed."""
+    wire.ask_all([*[("RPUSH", "x:a", "v" * 2**20)] * 12, ("RPUSH", "x:b", *range(3_000))])
+    with closing(TransferStore([("127.0.0.1", node.base_port)], timeout_s=PATIENCE_S, retry_timeout_s=0)) as store:
+        _, rows = store.scan_with_parts("__redis_db3__/x:", ttls=False)
+        wire.ask_all([("LPOP", "x:b", 2_000), ("DEL", "x:a", "x:b")])
+        assert [len(json.loads(part)["elements"]) for _, part in rows] == [1] * 12 + [3_000]
+    wait_until(lambda: not node.request(0, "GET", "/status").json["storage"]["scans"]["views"], "the view is released")
+
+
+def test_parts_that_are_sent_again_are_written_once(node, wire):
+    found = [
+        KeyPart(
+            b"again", json.dumps({"vaultdb_type": "list", "part": n, "more": n < 2, "elements": ["x"]}).encode(), n < 2
+        )
+        for n in range(3)
+    ]
+    with RedisClient(RedisAddress("127.0.0.1", node.ports(0)["native"])) as client:
+        for count, popped in (2, None), (3, [b"x"] * 3), (3, None):
+            assert [reply for _, reply in write(client, found[:count], "run", "name", overwrite=True)] == [1] * count
+            assert client.execute("LPOP", "again", 9) == popped

@@ -1,0 +1,31 @@
+"""Adds the parts (kv/parts.py) of collections and expiring keys to a streamed scan."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+
+from vaultdb import limits
+from vaultdb.api.http.protocol import json_rows
+from vaultdb.api.model.levels import STALE
+from vaultdb.api.model.node import PageReader
+from vaultdb.api.model.scans import Row
+from vaultdb.api.resp.elements import ElementReader
+from vaultdb.kv.store import root_of
+from vaultdb.runtime import loop_slices
+
+
+async def with_parts(
+    log_ms: int, has_ttls: bool, rows: list[Row], reader_of: Callable[[Sequence[bytes]], PageReader]
+) -> AsyncIterator[list[Row] | bytes]:
+    """Yield all rows, and before a key's row the lines with its parts. TTLs are counted from `log_ms`."""
+    wanted = [at for at, row in enumerate(rows) if has_ttls or (row[1] or b"").startswith(limits.COLLECTION_MARKER)]
+    reader, start = reader_of([rows[at][0] for at in wanted]), 0
+    for at, found in zip(wanted, await reader.open_view(STALE), strict=True):
+        if found is not None and (root_of(found) or (has_ttls and any(found[2:3]))):
+            yield rows[start:at]
+            start, key = at, rows[at][0]
+            async for part in ElementReader(reader, key, found, log_ms).export():
+                yield b"{%b,%b\n" % (json_rows.member("key", key).encode(), part[1:])
+                await loop_slices.checkpoint("scan")
+    async for rest in loop_slices.steps("scan", rows[start:]):
+        yield rest

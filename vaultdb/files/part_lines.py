@@ -1,0 +1,39 @@
+"""Checks the lines of an export that hold the parts of keys (kv/parts.py)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+from vaultdb.errors import shown
+from vaultdb.files.records import ImportRecord, PartRecord, RecordError
+from vaultdb.kv import parts
+
+
+class PartSequence:
+    """Ensures that the parts of each key are consecutive and complete."""
+
+    def __init__(self) -> None:
+        self._open: tuple[ImportRecord, str, int] | None = None
+        """The latest line, the type and the next part of a key whose last part is still to come."""
+
+    def add(self, line: ImportRecord, fields: dict[str, str]) -> Iterator[PartRecord | RecordError]:
+        """`line` has the location and the key, and `fields` the JSON text of each field. Raises ValueError."""
+        members = ",".join(f"{json.dumps(name)}:{text}" for name, text in fields.items() if name != "key")
+        packed = f"{{{members}}}".encode()
+        if len(packed) > parts.PACKED_BYTES_MAX:
+            raise ValueError(f"the part has {len(packed):,} bytes; the maximum is {parts.PACKED_BYTES_MAX:,}")
+        part = parts.parse(packed)
+        if not part.number:
+            yield from self.end()
+        elif self._open is None or (self._open[0].key, *self._open[1:]) != (line.key, part.kind, part.number):
+            raise ValueError(f"part {part.number} of {shown(line.key)} does not follow part {part.number - 1}")
+        self._open = (line, part.kind, part.number + 1) if part.more else None
+        record = PartRecord(line.location, line.key, packed)
+        record.more = part.more
+        yield record
+
+    def end(self) -> Iterator[RecordError]:
+        if self._open is not None:
+            line, _, number = self._open
+            yield RecordError(line.location, f"the key {shown(line.key)} is incomplete: part {number} is missing")
