@@ -301,11 +301,13 @@ class LocalCluster(Cluster):
             except TimeoutError:
                 raise error from None
 
-    def launch(self, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
+    def launch(
+        self, *arguments: str, is_checked: bool = True, timeout_s: float = _COMMAND_TIMEOUT_S
+    ) -> subprocess.CompletedProcess[str]:
         """Run a launcher command on this cluster. Raises Unavailable with its output if it fails."""
         environment = {**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")}
         done = subprocess.run(
-            self.command(*arguments), capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, env=environment
+            self.command(*arguments), capture_output=True, text=True, timeout=timeout_s, env=environment
         )
         if is_checked and done.returncode != 0:
             raise Unavailable(f"{' '.join(arguments)}: exit {done.returncode}: {done.stdout}{done.stderr}")

@@ -72,7 +72,7 @@ class SchemaCheckedNode:
     """Call it to send a request to the first node. It returns the JSON of the response, or the items of a stream."""
 
     def __init__(self, cluster: LocalCluster, token: str) -> None:
-        self.cluster = cluster
+        self.cluster, self.token = cluster, token
         self._login = tokens.headers(token)
         self.succeeded: set[tuple[str, str]] = set()
         """The paths and methods of the operations that have succeeded."""

@@ -235,11 +235,18 @@ def export(world: World) -> None:
     at = () if moment is None else ("--at", str(moment))
     wanted: list[Entry[bytes]] = model.entries(span, model.revision if moment is None else moment.revision)
     try:
-        rows = map(json.loads, world.command_line("export", "-", "--prefix", str(span.prefix), *at).splitlines())
+        rows = [*map(json.loads, world.command_line("export", "-", "--prefix", str(span.prefix), *at).splitlines())]
     except Rejected as error:
-        if not has_summary(wanted):
+        if moment is None or not has_summary(wanted):
             world.refused(error, must_answer=moment is None or world.must_know(span.names, moment))
         return
+    if moment is None:
+        summaries = {entry.key: json.loads(entry.value) for entry in wanted if has_summary([entry])}
+        for key, summary in summaries.items():
+            kinds = [row["vaultdb_type"] for row in rows if row["key"] == key for _ in row.get("elements", ())]
+            expect(kinds, [summary["type"]] * summary["length"])
+        rows = [row for row in rows if row["key"] not in summaries]
+        wanted = [entry for entry in wanted if entry.key not in summaries]
     found = [(row["key"], row["value"].encode() if "value" in row else b64decode(row["value_base64"])) for row in rows]
     expect(False, has_summary(wanted))
     expect(found, [(entry.key, entry.value) for entry in wanted])

@@ -142,7 +142,8 @@ def test_every_step_of_a_staged_change_and_a_trim_can_be_restored(tmp_path):
         port.ltrim("l", 0, 9)
         cluster.launch("backup", backup)
         for tool in (
-            ("export", str(tmp_path / "l.jsonl")),
+            ("export", str(tmp_path / "l.csv")),
+            ("export", str(tmp_path / "l.jsonl"), "--at", revision),
             ("export", str(tmp_path / "l.csv"), "--archive", archive),
             ("revert", "l", "--to", revision, "--archive", archive, "--yes"),
         ):

@@ -250,6 +250,7 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
         lines = ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "EXPIRE s 9000"]
         wire.ask_all([("AUTH", ask.token), *map(str.split, lines)])
     assert ask("GET /elements?key=s")["groups"]
+    assert any("pending" in line for line in ask("GET /keys?elements=true", None, {"Accept": "application/x-ndjson"}))
     ask("GET /disk")
     ask("DELETE /keys?prefix=t")
 

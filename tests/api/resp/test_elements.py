@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 COUNT = 4_100
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", autouse=True)
 def wire(node):
     with closing(Wire(node.ports(0)["native"])) as wire:
         wire.ask("SELECT", 3)
@@ -27,7 +27,7 @@ def wire(node):
         wire.ask_all([("SELECT", 0), ("FLUSHALL",)])
 
 
-def test_pages(node, wire):
+def test_pages(node):
     def get(query):
         return node.request(0, "GET", f"/elements?key=__redis_db3__/{query}")
 
@@ -43,7 +43,7 @@ def test_pages(node, wire):
     assert [get(query).status for query in ("none", "text", "list&limit=1001")] == [404, 400, 400]
 
 
-def test_get_prints_the_elements(node, wire):
+def test_get_prints_the_elements(node):
     def get(key, *options):
         return node.launch("get", f"__redis_db3__/{key}", *options).stdout.splitlines()
 
@@ -74,7 +74,7 @@ def test_an_export_shows_one_revision(node, wire):
     wait_until(lambda: not node.request(0, "GET", "/status").json["storage"]["scans"]["views"], "the view is released")
 
 
-def test_parts_that_are_sent_again_are_written_once(node, wire):
+def test_parts_that_are_sent_again_are_written_once(node):
     found = [
         KeyPart(
             b"again", json.dumps({"vaultdb_type": "list", "part": n, "more": n < 2, "elements": ["x"]}).encode(), n < 2

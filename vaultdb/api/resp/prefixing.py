@@ -28,8 +28,9 @@ def with_prefix(command: KeyCommand, prefix: bytes) -> KeyCommand:
         return key[len(prefix) :]
 
     def handler(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+        arguments = prefixed(arguments)
         try:
-            reply = command.execute(prefixed(arguments), buffer)
+            reply = command.handler(buffer, arguments) if command.handler else command.execute(arguments, buffer)
         except CommandError as error:
             raise CommandError(str(error).replace(prefix.decode(), "", 1)) from None
         if type(reply) is Blocked:
