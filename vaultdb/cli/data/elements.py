@@ -17,8 +17,13 @@ def print_elements(client: Client[bytes], key: str, read: Read, *, as_json: bool
     """Print one line for each element, or one line of JSON for each page."""
     offset, revisions = 0, set()
     while offset is not None:
-        query = {"key": key, "offset": offset, "limit": limits.ELEMENTS_PAGE_MAX, "consistency": str(read)}
-        page = client._run(client._calls.read(HistoryRequest("/elements", query))).result  # type: ignore[arg-type]
+        query: dict[str, Any] = {
+            "key": key,
+            "offset": offset,
+            "limit": limits.ELEMENTS_PAGE_MAX,
+            "consistency": str(read),
+        }
+        page: Any = client._run(client._calls.read(HistoryRequest("/elements", query))).result
         if as_json:
             output.print_json({"key": key, **page})
         elif page["elements"]:
