@@ -130,6 +130,7 @@ export class KeyPanel {
     const summary = summaryOf(textOf(now.bytes));
     const hasElements = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
     this.#remove.hidden = !now.mayWrite;
+    text(this.#remove, hasElements ? "Delete the whole key …" : "Delete …");
     this.#edit.hidden = !now.mayWrite || hasElements;
     this.#value.root.hidden = this.#download.hidden = hasElements;
     this.#collection.root.hidden = !hasElements;

@@ -120,7 +120,7 @@ def test_keys_are_listed_in_pages(keys_cluster: KeysCluster, watched_page: Watch
     assert rows.all_inner_texts() == first
 
 
-def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page: WatchedPage, tmp_path: Path) -> None:
+def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     page, binary = watched_page.page, b"\xff\x00"
     with RedisClient(keys_cluster.redis) as redis:
         redis.execute("RPUSH", "types/list", MARKUP, binary, *range(2, 60))
@@ -145,7 +145,6 @@ def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page
             if kind == "stream":
                 assert page.locator(".key-groups tbody tr > *").all_inner_texts() == [MARKUP, "1", "1", "2"]
                 assert Axe().run(page).violations_count == 0
-                page.screenshot(path=tmp_path / "stream.png")
         for button, shown in ("Later", "26 to 50"), ("Last", "36 to 60"):
             page.get_by_role("button", name=button, exact=True).click()
             page.get_by_text(shown).wait_for()

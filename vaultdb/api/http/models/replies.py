@@ -41,6 +41,7 @@ class _ErrorDetails(TypedDict, total=False):
     operation: Annotated[str, doc("The position of the operation that was refused, such as `then[3]`.")]
     field: Annotated[str, doc("The field of the body that was refused.")]
     key: str
+    collection: Annotated[bool, doc("The key is a Redis collection.")]
     lease: str
     limit: Annotated[str, doc("The limit of the token that the request exceeded, such as `writes`.")]
     value: Annotated[int | str, doc("The key's current value.")]
