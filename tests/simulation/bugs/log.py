@@ -36,7 +36,7 @@ def old_terms_are_committed_by_counting(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(seeds=500, pinned=49, symptom="voted in term|" + TWO_LEADERS)
+@bug(seeds=500, pinned=160, symptom="voted in term|" + TWO_LEADERS)
 def votes_are_not_persisted(patches: Patches) -> None:
     original = RaftNode.ready
 

@@ -126,7 +126,7 @@ def a_late_snapshot_takes_the_commit_back(patches: Patches) -> None:
         patches.setitem(HANDLERS[role], InstallSnapshot, on_install_snapshot)
 
 
-@bug(seeds=1500, pinned=113, symptom="takes .* for durable|" + LOST)
+@bug(seeds=1500, pinned=833, symptom="takes .* for durable|" + LOST)
 def a_snapshot_confirms_a_conflicting_log(patches: Patches) -> None:
     """A follower assumes that its log matches the snapshot if it has an entry at that index, whatever its term."""
     original = Protocol.on_install_snapshot

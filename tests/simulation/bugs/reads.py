@@ -104,7 +104,7 @@ def a_lease_counts_from_before_the_turn(patches: Patches) -> None:
     patches.setattr(Driver, "run_once", turn)
 
 
-@bug(seeds=1000, pinned=581, symptom=STALE, needs=leases)
+@bug(seeds=1000, pinned=232, symptom=STALE, needs=leases)
 def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
     """Elapsed ticks are applied after the incoming messages, so they shorten a promise that was just made."""
     original = Driver.run_once
