@@ -1,0 +1,144 @@
+"""A cluster of release 0.4.0 is upgraded under load, and gets collections only with version 7 of the commands."""
+
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import pytest
+
+from bench.harness.cluster import ROOT
+from tests.api.resp.wire import Wire
+from tests.patient import PatientCluster
+from tests.processes import PATIENCE_S, wait_until
+from tests.released import state
+from tests.released.releases import HERE
+from tests.released.test_rolling_upgrade import MixedNodes, check_out
+from tests.system.test_archive import report_of, wait_for_report
+from vaultdb import Client
+from vaultdb.client import TEXT
+
+pytestmark = [pytest.mark.system, pytest.mark.long]
+
+LARGE = b"x" * 600_000
+ITEMS = [b"%0100d" % number for number in range(200)]
+RESENT = ("VAULT.IDEMPOTENT", "once", "GETDEL", "job")
+ADDITIONS = [
+    ("RPUSH", "list", *ITEMS),
+    ("BLPOP", "list", 0),
+    ("SADD", "set", "a"),
+    ("ZADD", "zset", 1, "a"),
+    ("XADD", "stream", "1-1", "f", "v"),
+    ("XLEN", "stream"),
+    ("EVAL", "return redis.call('SADD', KEYS[1], 'b')", 1, "set"),
+    ("HSET", "large", "second", LARGE),
+]
+
+
+def ask(cluster, node, *requests):
+    with closing(Wire(cluster.ports(node)["native"])) as wire:
+        return wire.ask_all(requests)
+
+
+def client_of(cluster):
+    addresses = [f"{cluster.host}:{cluster.ports(node)['http']}" for node in range(cluster.nodes)]
+    return Client(addresses, codec=TEXT, timeout_s=PATIENCE_S)
+
+
+class Load:
+    """A thread for each node, which changes a shared hash and a tape. Redis commands are never sent again."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.counts = [0] * cluster.nodes
+        self.pauses = [threading.Lock() for _ in self.counts]
+        self._stop = threading.Event()
+
+    def __enter__(self):
+        self._stop.clear()
+        self._pool = ThreadPoolExecutor(self.cluster.nodes)
+        self._workers = [self._pool.submit(self._work, node) for node in range(self.cluster.nodes)]
+        return self
+
+    def __exit__(self, *_):
+        self._stop.set()
+        self._pool.shutdown()
+        for worker in self._workers:
+            worker.result()
+
+    def wait_for_writes(self):
+        for node, (worker, count) in enumerate(zip(self._workers, self.counts[:], strict=True)):
+            wait_until(lambda: worker.done() or self.counts[node] > count + 2, f"node{node} writes")  # noqa: B023
+
+    def _work(self, node):
+        with client_of(self.cluster) as client:
+            while not self._stop.wait(0.05):
+                count = self.counts[node] + 1
+                block = ("MULTI",), ("HGET", "hash", node), ("GETSET", node, count), ("EXEC",)
+                with self.pauses[node]:
+                    first, *_, last = ask(self.cluster, node, ("HINCRBY", "hash", node, 1), *block)
+                assert (first, last) == (count, [b"%d" % count, b"%d" % (count - 1)])
+                assert client.append(f"tape{node}/", str(count)) == count
+                self.counts[node] = count
+
+
+@contextmanager
+def archiving(cluster, program, archive):
+    options = "--config", str(cluster.config_path), "--set", f"backup.archive={archive}"
+    with subprocess.Popen([sys.executable, str(program / "launcher.py"), "archive", *options]) as archiver:
+        try:
+            yield
+            wait_for_report(cluster, "index", cluster.full_status(cluster.leader())["commit_index"])
+            assert not report_of(cluster).get("gap_ms")
+        finally:
+            archiver.terminate()
+    assert archiver.returncode == 0
+
+
+def check_data(cluster, counts):
+    expected = {
+        "HMGET hash 0 1 2": [b"%d" % count for count in counts],
+        "HVALS large": [LARGE, LARGE],
+        "LRANGE list 0 -1": ITEMS[1:],
+        "SMEMBERS set": [b"a", b"b"],
+        "ZSCORE zset a": b"1",
+        "XRANGE stream - +": [[b"1-1", [b"f", b"v"]]],
+    }
+    for node in range(cluster.nodes):
+        assert ask(cluster, node, *map(str.split, expected)) == [*expected.values()]
+        assert min(ask(cluster, node, ("TTL", "hash"), ("TTL", "large"))) > 0
+    with client_of(cluster) as client:
+        for node, count in enumerate(counts):
+            assert [int(entry.value) for entry in client.scan(f"tape{node}/")] == [*range(1, count + 1)]
+
+
+def test_an_upgrade_under_load_keeps_hashes_tapes_and_the_archive_and_adds_collections(tmp_path):
+    older, archive = check_out(HERE / "1309288d", tmp_path / "older"), tmp_path / "archive"
+    with MixedNodes(3, older) as cluster:
+        ask(cluster, 0, ("MSET", 0, 0, 1, 0, 2, 0), ("HSET", "hash", 0, 0), ("HSET", "large", "first", LARGE))
+        assert ask(cluster, 0, ("EXPIRE", "hash", 86_400), ("EXPIRE", "large", 86_400)) == [1, 1]
+        assert ask(cluster, 0, ("SET", "job", "a"), RESENT) == [b"OK", b"a"]
+        load = Load(cluster)
+        with archiving(cluster, older, archive), load:
+            wait_for_report(cluster, "check_ms")
+            for node in sorted(range(3), key=cluster.leader().__eq__):
+                with load.pauses[node]:
+                    cluster.replace(node, ROOT)
+                assert ask(cluster, node, RESENT) == [b"a"]
+                for reply in ask(cluster, node, *ADDITIONS):
+                    assert "`vaultdb cluster upgrade`" in reply
+                load.wait_for_writes()
+        cluster.digests()
+
+        with archiving(cluster, ROOT, archive), load:
+            state.upgrade(cluster)
+            load.wait_for_writes()
+            assert ask(cluster, 1, *ADDITIONS) == [len(ITEMS), [b"list", ITEMS[0]], 1, 1, b"1-1", 1, 1, 1]
+        check_data(cluster, load.counts)
+        cluster.digests()
+
+    restored = PatientCluster(1)
+    restored.launch("restore", str(archive))
+    with restored:
+        check_data(restored, load.counts)
