@@ -71,7 +71,7 @@ class WrongHistory(_BuggyTransport):
 
 
 class WrongPushes(RedisTransport):
-    """Acknowledges some pushes without sending them, sends some twice, and sends some to the front of the list."""
+    """Acknowledges some pushes without sending them, sends some twice, and the others to the front of the list."""
 
     async def call(self, *words: str | int) -> Any:
         if words[0] in ("RPUSH", "XADD", "ZADD"):
@@ -79,7 +79,7 @@ class WrongPushes(RedisTransport):
                 return 1
             if self.rng.random() < _BUG_CHANCE:
                 await super().call(*words)
-            elif words[0] == "RPUSH" and self.rng.random() < _BUG_CHANCE:
+            elif words[0] == "RPUSH":
                 words = ("LPUSH", *words[1:])
         return await super().call(*words)
 
