@@ -261,6 +261,23 @@ def test_a_reader_finishes_although_each_run_reads_another_key_without_history(c
     assert head == size
 
 
+def test_the_copy_of_a_reader_grows_until_it_has_the_keys_without_history(client, other, monkeypatch):
+    monkeypatch.setattr("vaultdb.client._core.read_set._SPANNED_KEYS_MAX", 50)
+    jobs, runs = [f"jobs/{chr(0x600 - n)}" for n in range(1_000)], itertools.count()
+    other.put_many({"head": 0} | {job: n for n, job in enumerate(jobs)})
+
+    def function(tx):
+        head, run = tx.get("head"), next(runs)
+        assert run < 15
+        other.txn(then=[Key("head").increment(), Key(jobs[run]).delete()])
+        return head, tx.get(jobs[head])
+
+    for _ in range(50):
+        other.put("age", 1)
+    head, size = client.transact(function)
+    assert head == size
+
+
 def test_a_function_that_keeps_losing_gives_up_its_turn(client, other):
     runs, is_losing, is_booked = itertools.count(), threading.Event(), threading.Event()
 

@@ -24,6 +24,8 @@ _SINGLE_KEYS_MAX = 16
 """The most historical reads of keys in one run. Each makes a node search its history, so a retry is soon cheaper."""
 _SPANNED_KEYS_MAX = 10_000
 """The most keys in a scan that replaces the reads of single keys."""
+_NARROW_MISSES_MAX = 4
+_DOUBLINGS_MAX = 7
 _PREFETCHED_SCANS_MAX = 100
 _REVERSED_KEYS_MAX = 1_000
 """Historical scans run only forwards, so the client reverses the range, if it has no more keys than this."""
@@ -48,6 +50,8 @@ class ReadSet:
         self._scans: list[ScanPage] = []
         self._missed: Sequence[str] = ()
         """The first and last key of the read that neither `prefetched` nor the history could serve."""
+        self._misses = 0
+        """The number of runs so far that had such a read."""
         self.keys: dict[str, KeyState] = {}
         self._ranges: dict[RangeState, list[Comparison]] = {}
 
@@ -70,13 +74,16 @@ class ReadSet:
         """Read again what this run and the `earlier` ones have read, all at one revision from `revision` on.
 
         A function that follows a moving pointer, such as the head of a queue, reads another key in each run. If the
-        history has lacked such keys twice, the keys around them are read too.
+        history has lacked such keys twice, the keys around them are read too. If that does not help either,
+        the range is widened to include all of them, and the copy doubles in size with each run.
         """
+        self._misses = bool(self._missed) + (earlier[-1]._misses if earlier else 0)
+        doublings = max(self._misses - _NARROW_MISSES_MAX, 0)
         for key in self._missed:
             if shared := [commonprefix([key, other]) for run in earlier for other in run._missed]:  # noqa: RUF071
-                prefix = max(shared, key=len)
+                prefix = (min if doublings else max)(shared, key=len)
                 span = KeyRange(prefix[:-1] if prefix[-1:].isalnum() else prefix)
-                self._scans.insert(0, ScanPage(span, limit=_SPANNED_KEYS_MAX))
+                self._scans.insert(0, ScanPage(span, limit=_SPANNED_KEYS_MAX << min(doublings, _DOUBLINGS_MAX)))
         runs = [self, *reversed(earlier)]
         keys = [*{key: None for run in runs for key in run.keys}][: limits.COMMAND_OPERATIONS_MAX]
         scans = {(page.range, page.limit, page.reverse): page for run in runs for page in run._scans}
