@@ -1,5 +1,7 @@
 """Checks reads from shared memory on 64-bit ARM: each ordering with herd7, and a real node under QEMU.
 
+    python -m bench arm
+
 It needs Debian on x86-64, and downloads its tools into build/arm. herd7 checks a model, and QEMU does not reorder
 accesses, so this does not replace a test on ARM hardware.
 """

@@ -49,7 +49,7 @@ ELSEWHERE = {
     "$ vaultdb history locks/eod": ("system/test_tokens.py", "test_the_history_of_the_documentation_names_who_wrote"),
     **dict.fromkeys(
         (
-            "vaultdb token create monitor ",
+            "scp keys/monitor.* ",
             "VAULTDB_TOKEN_FILE=desk.token ",
             "vaultdb config keys node",
             "vaultdb config keys --new-authority ",
