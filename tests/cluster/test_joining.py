@@ -326,7 +326,7 @@ def test_a_wiped_node_starts_as_its_old_self_only_if_it_will_rebuild(config: Con
 
 
 @pytest.mark.parametrize(("failure", "used"), [(None, "join"), (Unavailable(""), "join"), (Unauthorized(""), "host")])
-def test_the_hosts_token_replaces_a_spent_join_token(config, cluster, tmp_path, monkeypatch, failure, used):
+def test_the_hosts_token_replaces_a_spent_join_token(tmp_path, config, cluster, monkeypatch, failure, used):
     with tokens.new_file(tmp_path / "token") as file:
         file.write("host")
     config = replace(config, security=replace(config.security, token_file=str(tmp_path / "token")))
@@ -342,7 +342,7 @@ def test_the_archiver_and_the_monitor_remember_members_that_are_not_configured(c
     with contextlib.closing(FakeApi(cluster)) as api:
         extra = NodeAddress(5, "extra", "127.0.0.1", api.port, 1, 2)
         cluster.rows = [as_row(extra)]
-        ClusterSource(replace(config, nodes=(extra,))).refresh_members()
+        ClusterSource(replace(config, nodes=(extra, *config.nodes))).refresh_members()
         assert ClusterSource(config).refresh_members() == ["extra"]
         assert discovery.with_remembered(config).nodes == (*config.nodes, extra)
         cluster.rows = [as_row(replace(extra, name="stranger"))]

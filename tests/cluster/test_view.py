@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,9 +12,11 @@ from rich.text import Text
 
 from tests.health.builders import answer
 from tests.monitor.fakes import member, with_members
-from vaultdb.cluster import defaults, tables, view
+from vaultdb.cluster import defaults, discovery, tables, view
+from vaultdb.config import with_nodes
 from vaultdb.errors import ExitCode
 from vaultdb.health.no_answer import NoAnswer
+from vaultdb.net import known_members
 from vaultdb.supervisor import status
 
 
@@ -53,3 +56,31 @@ def test_the_table_tells_learners_from_voters_and_a_refusal_from_an_outage(direc
     ]
     roles = [Text.from_markup(cell).plain for cell in tables.nodes(view.ClusterView(nodes)).columns[2].cells]
     assert roles == ["leader", "learner", "learner, down", "token refused", "no report"]
+
+
+@pytest.mark.parametrize(("state", "role"), [("stopping", "stopping"), ("running", "no answer")])
+def test_a_local_node_without_a_report_keeps_its_released_role(directory: Path, state: str, role: str) -> None:
+    node = defaults.load(data_dir=str(directory / "data")).node(0)
+    assert view.ProbedNode(node, None, {"state": state}, error=NoAnswer("", status=503)).to_json()["role"] == role
+
+
+def test_remembered_members_are_not_used_for_another_cluster_with_the_same_name(directory, monkeypatch):
+    """Copies of production.toml have the same name and data directory. No request leaves this test."""
+    local = defaults.load(data_dir=str(directory / "data"))
+    live, staging, moved = (
+        with_nodes(local, [replace(local.nodes[0], host=f"{name}.invalid")], "the test")
+        for name in ("live", "staging", "moved")
+    )
+    joined, asked = replace(local.nodes[1], host="joined.invalid"), set()
+
+    def fetch(node, *_):
+        asked.add(node.me)
+        raise NoAnswer("", refused=True)
+
+    monkeypatch.setattr(view, "fetch", fetch)
+    known_members.save(live, live.history_path, moved.nodes)
+    known_members.save(moved, live.history_path, [joined])  # A monitor starts with the members that it has found.
+    discovery.discover(staging)
+    assert asked == {*staging.nodes}
+    discovery.discover(live)
+    assert joined in asked

@@ -94,10 +94,10 @@ class ProbedNode:
             return str(self.answer.get("role") or "no role")
         if self.observation.rejects_token:
             return "token refused"
-        if self.observation.refuses_status or self.observation.certificate_error:
-            return "no report"
         if self.supervisor is not None:
             return "stopping" if self.supervisor.get("state") == "stopping" else "no answer"
+        if self.observation.refuses_status or self.observation.certificate_error:
+            return "no report"
         return "failed" if self.failure else "down"
 
     @property
