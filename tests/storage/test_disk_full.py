@@ -162,6 +162,26 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
         node.close()
 
 
+def test_a_pause_of_writes_ends_although_no_entry_is_waiting(monkeypatch) -> None:
+    """Planted bug: RocksDB is checked only by a timer that every poll during the pause restarts."""
+    monkeypatch.setattr("vaultdb.storage.process._HOUSEKEEPING_NS", 1 << 50)
+    node = StorageNode(flush_interval_ms=3_600_000)
+    engine = FailingEngine(node.node.database_dir, node.node.config.storage)
+    storage = StorageProcess(node.node, engine, node.context)
+    try:
+        engine.holds_back = True
+        storage.run_once()
+        assert not storage.status()["takes_writes"]
+        engine.holds_back = False
+        for _ in range(5):
+            storage.run_once()
+        assert storage.status()["takes_writes"]
+    finally:
+        storage.close()
+        engine.close()
+        node.close()
+
+
 class RefusingEngine(Engine):
     """An engine that can refuse all writes, as if a flush had failed since the last health check."""
 

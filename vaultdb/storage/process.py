@@ -171,6 +171,7 @@ class StorageProcess:
         self._applier = Applier(self._machine, node.id, self._counters, heartbeat)
         self._disk_space = DiskSpace(node.data_dir, node.config.disk.reserve_bytes)
         self._throttle = WriteThrottle(engine, self._disk_space)
+        self._throttle.update(monotonic_ns())  # A status request may arrive before the first housekeeping.
         self._flusher = Flusher(engine, settings, self._disk_space)
         self._checkpoints = CheckpointMaker(
             node.checkpoints_dir, node.config.cluster.name, node.id, engine, self._flusher, self._disk_space
@@ -258,8 +259,6 @@ class StorageProcess:
             self._throttle.update(now_ns)
             if not (self._throttle.accepts_writes and self._apply_entries()) or self._needs_housekeeping():
                 self._due_ns = 0
-        elif now_ns >= self._housekeeping_ns:
-            self._throttle.update(now_ns)
         if self._connections in ready:
             self._check_for_reconnect()
         if self._router in ready:
@@ -281,6 +280,7 @@ class StorageProcess:
 
     def _do_housekeeping(self, now_ns: int) -> None:
         """Flush, report to consensus, drop what has timed out, and run the jobs for one slice."""
+        self._throttle.update(now_ns)
         if self._results.is_waiting:
             self._results.advance(now_ns)
         self._update_report_due()
