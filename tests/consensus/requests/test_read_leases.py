@@ -11,6 +11,8 @@ from tests.consensus.cluster import Cluster, Member
 from tests.consensus.members.test_membership import formed
 from vaultdb import versions
 from vaultdb.consensus.members.administration import TRANSFER
+from vaultdb.consensus.members.admission import ExclusionReason
+from vaultdb.consensus.peers.format import Notice, encode
 from vaultdb.kv import commands
 from vaultdb.raft.messages import NOBODY, LeaseConfirmation, LeaseRequest
 from vaultdb.runtime.clock import NS_PER_US
@@ -61,6 +63,20 @@ def test_only_a_node_with_readers_holds_a_lease_and_only_while_it_has_them(clust
     assert [member for member in cluster.members if LeaseRequest in member.sent_types] == [holder]
     cluster.run(WANTED_US // 1000 + 600)
     assert [member.status()["read_lease"] for member in cluster.members] == [{"held": False, "holders": []}] * 3
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_an_excluded_node_withdraws_its_lease_at_once(cluster: Cluster, leads: bool) -> None:
+    """Planted bug: the lease is withdrawn with the next Ready, which an excluded node never has."""
+    leader, holder = cluster.elect(), holder_of(cluster)
+    excluded, other = (leader, holder) if leads else (holder, leader)
+    excluded.turn()
+    assert excluded.shown_index() is not None
+    notice = Notice(excluded.driver.parts.admission.me.instance_id, 0, ExclusionReason.OLD_COPY, "an old copy")
+    excluded.receive(encode(other.driver.parts.admission.me, excluded.node.id, [notice]))
+    excluded.turn()
+    assert excluded.shown_index() is None
+    assert not excluded.status()["read_lease"]["held"]
 
 
 def test_a_holder_marks_the_keys_of_an_entry_and_learns_of_its_commit_at_once(cluster: Cluster) -> None:

@@ -52,6 +52,8 @@ class LeasePublisher:
             self._is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
             self._marks_keys = self._is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
             self._tell_core()
+            if self.is_held and self._admission.is_silenced:
+                self.publish()  # This withdraws the lease. An excluded node has no further Ready that would do so.
 
     def _tell_core(self) -> None:
         self._raft.want_lease(self._is_wanted, as_follower=self._marks_keys, confirm_on_receipt=self._is_disk_slow)
