@@ -8,6 +8,7 @@ import asyncio
 import json
 from collections.abc import Iterator
 from typing import cast
+from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
@@ -289,6 +290,8 @@ def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None
     specs = []
 
     class Inner:
+        hash_bytes_max = 0
+
         async def history(self, spec: HistorySpec) -> None:
             specs.append(spec)
             raise Compacted("the history is empty")
@@ -307,7 +310,7 @@ def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
     async def is_valid(_: Principal) -> bool:
         return False
 
-    guard = AuthorizedNode(cast(Node, None), Principal(AccessToken("desk", "", Rights((b"",), ()), 0, 0)), is_valid)
+    guard = AuthorizedNode(Mock(), Principal(AccessToken("desk", "", Rights((b"",), ()), 0, 0)), is_valid)
     with pytest.raises(Unauthorized):
         asyncio.run(guard.history(HistorySpec(ipc.CHANGE_LIST, Range(), 0)))
 

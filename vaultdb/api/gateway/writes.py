@@ -37,6 +37,7 @@ from vaultdb.wire.codec import array_of, pack, packer
 _packed = packer()
 """A reusable msgpack encoder. It is not thread-safe, so only the event loop may use it."""
 _UNSERVED = (Busy, InsufficientStorage, Unavailable, Unknown)
+_REPEATS_MAX = 200
 _GROUP_BEGIN, _GROUP_END = pack(True), pack(False)
 """The items that enclose the commands of one write, which share a budget (kv/budget.py)."""
 _ARRAY_BYTES = 5
@@ -112,6 +113,8 @@ class _PendingWrite(Struct, eq=False):
     """The name of the client's token, or "" if this node requires none."""
     commands: Sequence[Command]
     idempotency_keys: IdempotencyKeys
+    repeats: int = 0
+    repeat_until_ns: int = 0
 
 
 class WriteBatcher:
@@ -290,7 +293,8 @@ class WriteBatcher:
         for write in writes:
             if self.add(write.commands, write.callback, write.idempotency_keys, by=write.by) is None:
                 batch.append(self._batch.pop())
-                batch[-1].stages = write.stages
+                batch[-1].stages, batch[-1].repeat_until_ns = write.stages, write.repeat_until_ns
+                batch[-1].repeats = write.repeats + 1
             else:
                 refused.append(write)
         if batch:
@@ -305,8 +309,12 @@ class WriteBatcher:
 
 
 def _may_repeat(write: _PendingWrite, proposal: ProposeMessage, now_ns: int) -> bool:
-    """Return whether other writes left no budget for any command of `write`, and there is time for another attempt."""
-    has_time = proposal.deadline_ns - now_ns > 2 * (now_ns - proposal.started_ns)
+    """Return whether other writes left no budget for any command of `write`, and there is time for another attempt.
+
+    Attempts end halfway through the timeout, because one that timed out would have an unknown outcome.
+    """
+    write.repeat_until_ns = write.repeat_until_ns or (proposal.started_ns + proposal.deadline_ns) // 2
+    has_time = now_ns < write.repeat_until_ns and write.repeats < _REPEATS_MAX
     return has_time and all(type(outcome) is TooMuchAtOnce for outcome in write.outcomes)
 
 
