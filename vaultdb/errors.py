@@ -1,52 +1,12 @@
 """The hierarchy of all errors that VaultDB raises deliberately.
 
-::
+Each error belongs to one of four kinds:
 
     VaultError
-    ├── Rejected              the request had no effect, and never will
-    │   ├── BadRequest        400  the request is malformed; the message names the field
-    │   ├── Unauthorized      401  a token is required, and it is missing or invalid
-    │   ├── Forbidden         403  the token lacks the right, or the write is a cross-site request
-    │   ├── NotFound          404  no such key or route
-    │   ├── MethodNotAllowed  405  the route exists, the method does not
-    │   ├── NotAcceptable     406  the stored value has no such representation
-    │   ├── BodyTimeout       408  the request did not arrive in time
-    │   ├── ChangeRefused     409  a membership change or leadership transfer is not possible now
-    │   ├── Conflict          409  the current state does not allow the command
-    │   │   ├── OutOfRange, NotANumber, LeaseExists, LeaseFull, SessionExists, SequenceNotOpen
-    │   │   ├── Contended     ---  client only: a transaction function met conflicts until its timeout
-    │   │   └── Taken, Lost   ---  client only: another owner holds the lock, or it is no longer held
-    │   ├── LeaseNotFound     404  no such lease, or it has expired
-    │   ├── Gone              410  the session, cursor or revision that the request refers to no longer exists
-    │   │   ├── SessionNotFound, CursorExpired, Compacted
-    │   │   └── Gap           ---  client only: entries of a tape were deleted before a consumer read them
-    │   ├── PreconditionFailed 412  If-Match, If-None-Match or if_revision does not hold
-    │   ├── TooLarge          413  a limit of limits.py is exceeded; the message names it
-    │   │   └── AnswerTooLarge 413  a transaction reads more than one response may hold
-    │   ├── UnsupportedMedia  415  the encoding of the body is not supported
-    │   ├── IdempotencyMismatch 422  the Idempotency-Key or sequence number was used for another command
-    │   ├── Busy              429  a bounded queue is full; try again later
-    │   │   └── TooMany       429  the cluster holds the maximum number of such objects
-    │   ├── HeadersTooLarge   431  request line and headers are over their limit
-    │   ├── InsufficientStorage 507  the disk is full, here or on too many nodes; reads still work
-    │   ├── NotImplementedYet 501  this release does not support the HTTP method or condition
-    │   ├── Unavailable       503  no leader, no quorum, or a process is restarting
-    │   │   ├── NotLeader     503  this Raft node is not the leader (the driver forwards or waits)
-    │   │   ├── TooStale      503  this node has not heard from a leader for longer than the read allows
-    │   │   └── TooMuchAtOnce 503  the writes of one log entry together read or delete too much
-    │   └── ConfigInvalid     ---  the configuration has errors, all of which are listed
-    ├── Unreadable            ---  client only: its codec cannot decode a value
-    ├── Unknown               504  the write may or may not have happened
-    │   └── Undecided         ---  client only: the outcome is still unknown after all retries
-    │       └── Incomplete    ---  client only: a deletion in several steps failed after deleting some keys
-    └── Fatal                 ---  this process must exit; the class has an exit code
-        ├── BrokenInvariant    70  a bug; the message has the values involved
-        ├── AddressTaken       71  a port or socket path is in use
-        ├── AlreadyOwned       73  another running process owns the data directory
-        ├── IoFailed           74  a disk operation failed; a restart re-reads the disk
-        ├── CorruptData        65  durable data is damaged or unreadable; a restart cannot repair it
-        ├── WrongIdentity      78  the data directory belongs to another node or cluster
-        └── WrongRelease       78  the cluster, or the data, uses formats that this release does not know
+    ├── Rejected      the request had no effect, and never will
+    ├── Unknown       the write may or may not have happened
+    ├── Unreadable    the request succeeded, but the client's codec cannot decode a value
+    └── Fatal         this process must exit; the class has an exit code
 
 The exceptions of a library are translated in the one module that imports it.
 
@@ -128,21 +88,29 @@ class Rejected(VaultError):
 
 
 class BadRequest(Rejected):
+    """The request or an argument is malformed. The message names the field."""
+
     code = "bad_request"
     http_status = 400
 
 
 class Unauthorized(Rejected):
+    """A token is required, and it is missing or invalid."""
+
     code = "unauthorized"
     http_status = 401
 
 
 class Forbidden(Rejected):
+    """The token lacks the required right, or the request comes from another site."""
+
     code = "forbidden"
     http_status = 403
 
 
 class NotFound(Rejected):
+    """The key or route does not exist."""
+
     code = "not_found"
     http_status = 404
 
@@ -159,16 +127,22 @@ class MethodNotAllowed(Rejected):
 
 
 class NotAcceptable(Rejected):
+    """The stored value cannot be returned in the requested representation."""
+
     code = "not_acceptable"
     http_status = 406
 
 
 class BodyTimeout(Rejected):
+    """The request did not arrive in time."""
+
     code = "body_timeout"
     http_status = 408
 
 
 class ChangeRefused(Rejected):
+    """A membership change or leadership transfer is not possible now."""
+
     code = "change_refused"
     http_status = 409
 
@@ -180,31 +154,45 @@ class ChangeNotYet(ChangeRefused):
 
 
 class Conflict(Rejected):
+    """The current state does not allow the command."""
+
     code = "conflict"
     http_status = 409
 
 
 class OutOfRange(Conflict):
+    """The result of an increment would be outside its bounds."""
+
     code = "out_of_range"
 
 
 class NotANumber(Conflict):
+    """An increment or a numeric comparison found a value that is not a number."""
+
     code = "not_a_number"
 
 
 class LeaseExists(Conflict):
+    """A lease with this id already exists."""
+
     code = "lease_exists"
 
 
 class LeaseFull(Conflict):
+    """No more keys can be attached to the lease."""
+
     code = "lease_full"
 
 
 class SessionExists(Conflict):
+    """A session with this id already exists."""
+
     code = "session_exists"
 
 
 class SequenceNotOpen(Conflict):
+    """The sequence number is outside the range that the session currently accepts."""
+
     code = "sequence_not_open"
 
 
@@ -227,20 +215,28 @@ class Lost(Conflict):
 
 
 class LeaseNotFound(Rejected):
+    """The lease does not exist, or has expired."""
+
     code = "lease_not_found"
     http_status = 404
 
 
 class Gone(Rejected):
+    """The session, cursor or revision that the request refers to no longer exists."""
+
     code = "gone"
     http_status = 410
 
 
 class SessionNotFound(Gone):
+    """The session does not exist, or has expired."""
+
     code = "session_not_found"
 
 
 class CursorExpired(Gone):
+    """The node no longer has the cursor of a scan. Start the scan again."""
+
     code = "cursor_expired"
 
 
@@ -273,51 +269,71 @@ class PreconditionFailed(Rejected):
 
 
 class IdempotencyMismatch(Rejected):
+    """The Idempotency-Key or sequence number was already used for another command."""
+
     code = "idempotency_mismatch"
     http_status = 422
 
 
 class TooLarge(Rejected):
+    """The request exceeds a size limit, which the message names."""
+
     code = "too_large"
     http_status = 413
 
 
 class AnswerTooLarge(TooLarge):
+    """A transaction reads more than one response may hold."""
+
     code = "answer_too_large"
 
 
 class UnsupportedMedia(Rejected):
+    """The encoding of the body is not supported."""
+
     code = "unsupported_media"
     http_status = 415
 
 
 class Busy(Rejected):
+    """A queue is full, or a rate limit is exceeded. Try again later."""
+
     code = "busy"
     http_status = 429
     retry_after_s = 1
 
 
 class TooMany(Busy):
+    """The cluster already holds the maximum number of such objects."""
+
     code = "too_many"
 
 
 class HeadersTooLarge(Rejected):
+    """The request line and the headers exceed their size limit."""
+
     code = "headers_too_large"
     http_status = 431
 
 
 class NotImplementedYet(Rejected):
+    """This release does not support the HTTP method or condition."""
+
     code = "not_implemented"
     http_status = 501
 
 
 class InsufficientStorage(Rejected):
+    """The disk is full, on this node or on too many others. Reads still work."""
+
     code = "insufficient_storage"
     http_status = 507
     retry_after_s = 5
 
 
 class Unavailable(Rejected):
+    """No node can be reached, there is no leader or quorum, or a process is restarting."""
+
     code = "unavailable"
     http_status = 503
     retry_after_s = 1
@@ -330,14 +346,20 @@ class Untrusted(Unavailable):
 
 
 class NotLeader(Unavailable):
+    """This Raft node is not the leader. Its driver forwards the request, or waits for an election."""
+
     code = "not_leader"
 
 
 class TooStale(Unavailable):
+    """The node or mirror has been out of contact for longer than the read allows."""
+
     code = "too_stale"
 
 
 class TooMuchAtOnce(Unavailable):
+    """The writes of one log entry together read or delete too much."""
+
     code = "too_much_at_once"
 
 
@@ -410,26 +432,36 @@ class Fatal(VaultError):
 
 
 class BrokenInvariant(Fatal):
+    """VaultDB has detected a bug in itself. The message has the values involved."""
+
     code = "broken_invariant"
     exit_code = ExitCode.BROKEN_INVARIANT
 
 
 class AddressTaken(Fatal):
+    """A port or socket path is in use."""
+
     code = "address_taken"
     exit_code = ExitCode.ADDRESS_TAKEN
 
 
 class AlreadyOwned(Fatal):
+    """Another running process owns the data directory."""
+
     code = "already_owned"
     exit_code = ExitCode.ALREADY_OWNED
 
 
 class IoFailed(Fatal):
+    """A disk operation failed. A restart reads the disk again."""
+
     code = "io_failed"
     exit_code = ExitCode.IO_FAILED
 
 
 class CorruptData(Fatal):
+    """Durable data is damaged or unreadable. A restart cannot repair it."""
+
     code = "corrupt_data"
     exit_code = ExitCode.CORRUPT_DATA
 
@@ -442,11 +474,15 @@ class NotRebuilt(Fatal):
 
 
 class WrongIdentity(Fatal):
+    """The data directory belongs to another node or cluster."""
+
     code = "wrong_identity"
     exit_code = ExitCode.CONFIG
 
 
 class WrongRelease(Fatal):
+    """The cluster or the data uses formats that this release does not know."""
+
     code = "wrong_release"
     exit_code = ExitCode.CONFIG
 

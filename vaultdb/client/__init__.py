@@ -26,16 +26,19 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.requests import Bounded
-    from vaultdb.client.asynchronous import AsyncClient
-    from vaultdb.client.blocking import Client
+    from vaultdb.client._core.history import Moment
+    from vaultdb.client._core.requests import Bounded, Comparison, Operation, Read
+    from vaultdb.client.asynchronous import AsyncClient, AsyncHistoricalView, AsyncScanIterator, AsyncWatchIterator
+    from vaultdb.client.batches import BatchBuilder, PendingResult
+    from vaultdb.client.blocking import Client, HistoricalView, ScanIterator, WatchIterator
+    from vaultdb.client.changes import AsyncChangeIterator, ChangeIterator, TextFile
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
-    from vaultdb.client.consumers import AsyncConsumer, Consumer
-    from vaultdb.client.expressions import Key
+    from vaultdb.client.consumers import AsyncConsumer, BaseConsumer, Consumer, Through
+    from vaultdb.client.expressions import Key, Operand
     from vaultdb.client.feeds import AsyncFeed, Feed
-    from vaultdb.client.locks import Lease, Lock
+    from vaultdb.client.locks import Lease, Lock, OnLost
     from vaultdb.client.mirrors import AsyncMirror, Mirror
-    from vaultdb.client.transactions import AsyncTransaction, Transaction
+    from vaultdb.client.transactions import AsyncEntries, AsyncTransaction, Transaction
     from vaultdb.client.usage import DiskUsage, Usage, UsageEntry
     from vaultdb.client.values import (
         Change,
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
         Difference,
         Entry,
         Event,
+        ExistingEntry,
         History,
         Outcome,
         Purge,
@@ -60,64 +64,89 @@ __all__ = [
     "JSON",
     "MSGPACK",
     "TEXT",
+    "AsyncChangeIterator",
     "AsyncClient",
     "AsyncConsumer",
+    "AsyncEntries",
     "AsyncFeed",
+    "AsyncHistoricalView",
     "AsyncMirror",
+    "AsyncScanIterator",
     "AsyncTransaction",
+    "AsyncWatchIterator",
+    "BaseConsumer",
+    "BatchBuilder",
     "Bounded",
     "Change",
+    "ChangeIterator",
     "Client",
     "Codec",
+    "Comparison",
     "Consumer",
     "ConsumerStatus",
     "Difference",
     "DiskUsage",
     "Entry",
     "Event",
+    "ExistingEntry",
     "Feed",
+    "HistoricalView",
     "History",
     "Key",
     "Lease",
     "Lock",
     "Mirror",
+    "Moment",
+    "OnLost",
+    "Operand",
+    "Operation",
     "Outcome",
+    "PendingResult",
     "Purge",
+    "Read",
     "RetentionRule",
     "RevertPreview",
+    "ScanIterator",
     "Snapshot",
     "TapeEntry",
+    "TextFile",
+    "Through",
     "Transaction",
     "Usage",
     "UsageEntry",
     "Version",
+    "WatchIterator",
 ]
 
 _MODULES = {
-    "asynchronous": ("AsyncClient",),
-    "blocking": ("Client",),
+    "_core.history": ("Moment",),
+    "_core.requests": ("Bounded", "Comparison", "Operation", "Read"),
+    "asynchronous": ("AsyncClient", "AsyncHistoricalView", "AsyncScanIterator", "AsyncWatchIterator"),
+    "batches": ("BatchBuilder", "PendingResult"),
+    "blocking": ("Client", "HistoricalView", "ScanIterator", "WatchIterator"),
+    "changes": ("AsyncChangeIterator", "ChangeIterator", "TextFile"),
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
-    "consumers": ("AsyncConsumer", "Consumer"),
-    "expressions": ("Key",),
+    "consumers": ("AsyncConsumer", "BaseConsumer", "Consumer", "Through"),
+    "expressions": ("Key", "Operand"),
     "feeds": ("AsyncFeed", "Feed"),
+    "locks": ("Lease", "Lock", "OnLost"),
     "mirrors": ("AsyncMirror", "Mirror"),
-    "_core.requests": ("Bounded",),
-    "locks": ("Lease", "Lock"),
-    "transactions": ("AsyncTransaction", "Transaction"),
+    "transactions": ("AsyncEntries", "AsyncTransaction", "Transaction"),
     "usage": ("DiskUsage", "Usage", "UsageEntry"),
     "values": (
         "Change",
         "ConsumerStatus",
-        "TapeEntry",
         "Difference",
         "Entry",
         "Event",
+        "ExistingEntry",
         "History",
         "Outcome",
         "Purge",
         "RetentionRule",
         "RevertPreview",
         "Snapshot",
+        "TapeEntry",
         "Version",
     ),
 }

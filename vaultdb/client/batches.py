@@ -45,6 +45,7 @@ class PendingResult(Generic[T]):
 
     @property
     def error(self) -> VaultError | None:
+        """The operation's error, or None if it succeeded. Until the batch is sent, this is a BadRequest."""
         return self._error
 
     def _resolve(self, value: Any, error: VaultError | None) -> None:
@@ -68,14 +69,17 @@ class BatchBuilder(Generic[V]):
         self._is_closed = False
 
     def get(self, key: str) -> PendingResult[V | None]:
+        """Read a key. The result is its value, or None if it does not exist."""
         return self._add(Get(key_of(key)))
 
     def put(
         self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
     ) -> PendingResult[int]:
+        """Set a key, as `Client.put` does. The result is the revision of the write."""
         return self._add(self._calls.put(key, value, ttl_s, lease, if_revision))
 
     def delete(self, key: str, *, if_revision: int | None = None) -> PendingResult[bool]:
+        """Delete a key, as `Client.delete` does. The result is whether it existed."""
         return self._add(Delete(key_of(key), revision_of(if_revision)))
 
     @overload
@@ -87,9 +91,11 @@ class BatchBuilder(Generic[V]):
         self, key: str, by: Decimal, *, min: int | Decimal | None = UNBOUNDED, max: int | Decimal | None = UNBOUNDED
     ) -> PendingResult[Decimal]: ...
     def increment(self, key: str, by: Any = 1, *, min: Any = UNBOUNDED, max: Any = UNBOUNDED) -> PendingResult[Any]:
+        """Increment a key, as `Client.increment` does. The result is the new value."""
         return self._add(self._calls.increment(key, by, min, max))
 
     def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> PendingResult[int]:
+        """Append a value to a tape. The result is the number of the new entry."""
         return self._add(self._calls.append(prefix, value, ttl_s))
 
     def __len__(self) -> int:

@@ -13,7 +13,10 @@ from vaultdb.files import change_csv
 
 
 class TextFile(Protocol):
-    def write(self, text: str, /) -> object: ...
+    """A file that is open for writing text, or any other object with such a `write` method."""
+
+    def write(self, text: str, /) -> object:
+        """Write the text. The result is ignored."""
 
 
 class _BaseChangeIterator(Generic[V]):

@@ -153,11 +153,17 @@ def msgpack() -> Any:
 
 
 BYTES: Codec[bytes] = Codec("BYTES", _encode_bytes, bytes)
+"""Stores bytes unchanged. This is the default codec."""
 TEXT: Codec[str] = Codec("TEXT", _encode_text, bytes.decode)
+"""Stores a str as UTF-8."""
 JSON: Codec[Any] = Codec("JSON", _encode_json, json.loads)
+"""Stores a document as JSON, and reads fractional numbers as floats. It refuses Decimals, NaN and infinity."""
 MSGPACK: Codec[Any] = Codec("MSGPACK", _encode_msgpack, _decode_msgpack)
+"""Stores a document as MessagePack. It requires the msgpack package."""
 DECIMAL: Codec[Decimal] = Codec("DECIMAL", _encode_decimal, _decode_decimal)
+"""Stores a Decimal or an int as text with its exact digits, and reads it as a Decimal. It refuses floats."""
 DECIMAL_JSON: Codec[Any] = Codec("DECIMAL_JSON", _encode_decimal_json, _decode_decimal_json)
+"""Stores a document as JSON with the exact digits of each Decimal, and reads fractional numbers as Decimals."""
 BUILT_IN = (BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON)
 """The built-in codecs. They refuse to encode any value that they could not decode again."""
 

@@ -37,7 +37,7 @@ class NameWithCodec(str):
     codec: Codec[Any]
 
 
-class _Operand:
+class Operand:
     """The revision or the value of a key, for use in a comparison."""
 
     __slots__ = ("_key", "_what")
@@ -82,35 +82,40 @@ class Key:
             self._name.codec = codec_of(codec)
 
     @property
-    def revision(self) -> _Operand:
+    def revision(self) -> Operand:
         """The revision of the key, or 0 if it does not exist. Supports ==, !=, <, <=, > and >=."""
-        return _Operand(self._name, "revision")
+        return Operand(self._name, "revision")
 
     @property
-    def value(self) -> _Operand:
+    def value(self) -> Operand:
         """The key's value. `<`, `<=`, `>` and `>=` compare a number numerically, and the transaction fails with
         NotANumber if the stored value is not a number. With the codec DECIMAL, so do `==` and `!=`. Everything else is
         compared byte by byte. A missing key differs from every value, and is neither less nor greater.
 
         Comparing with a number raises BadRequest if the codec is binary and does not preserve numeric order.
         """
-        return _Operand(self._name, "value")
+        return Operand(self._name, "value")
 
     @property
     def exists(self) -> Comparison:
+        """A comparison that holds if the key exists."""
         return Comparison(self._name, "exists", "=", True)
 
     @property
     def missing(self) -> Comparison:
+        """A comparison that holds if the key does not exist."""
         return Comparison(self._name, "exists", "=", False)
 
     def put(self, value: Any, *, ttl_s: float | None = None, lease: Any = None) -> Operation:
+        """Set the key's value. The key expires after `ttl_s` seconds or with `lease`, if either is given."""
         return Put(self._name, _copied(value), ttl_ms_of(ttl_s), lease_of(lease))
 
     def delete(self) -> Operation:
+        """Delete the key, if it exists."""
         return Delete(self._name)
 
     def get(self) -> Operation:
+        """Read the key."""
         return Get(self._name)
 
     def increment(

@@ -38,6 +38,7 @@ from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Un
 from vaultdb.runtime.clock import NS_PER_S
 
 OnLost = Callable[[], object]
+"""A function without arguments, which is called when a lease or lock is lost."""
 L = TypeVar("L", bound="Lease")
 
 GRACE_S = 2.0
@@ -82,6 +83,7 @@ class Lease:
 
     @property
     def left_s(self) -> float:
+        """The seconds until the lease expires unless it is renewed, by the client's clock."""
         return max(self._expires_ns - self._executor.now_ns(), 0) / NS_PER_S
 
     def release(self, timeout_s: float = math.inf) -> Any:

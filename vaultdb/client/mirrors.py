@@ -356,9 +356,11 @@ class Mirror(Mapping[str, V]):
         return (key for key in keys if key in state.values)
 
     def items(self) -> ItemsView[str, V]:
+        """Return a view of the keys and their values."""
         return _Items(self)
 
     def values(self) -> ValuesView[V]:
+        """Return a view of the values."""
         return _Values(self)
 
     def __len__(self) -> int:
@@ -369,6 +371,7 @@ class Mirror(Mapping[str, V]):
 
     @property
     def revision(self) -> int:
+        """The revision up to which the mirror has applied all changes."""
         return self._state.revision
 
     @property

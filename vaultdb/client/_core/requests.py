@@ -223,6 +223,7 @@ class Comparison(NamedTuple):
 
 SingleWrite = Put | Delete | Increment | Append
 Operation = SingleWrite | Get | Last
+"""An operation of a transaction. The methods of `Key` create them."""
 
 
 class Txn(NamedTuple):
