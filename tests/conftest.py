@@ -118,7 +118,12 @@ def _compile_share(root: Path) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
-    """Add the markers `long` and `release`, and order the tests that `-m` has selected."""
+    """Add the markers `long` and `release`, and order the tests that `-m` has selected.
+
+    Without a path or `-m`, pytest selects what `make test` runs.
+    """
+    if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.markexpr:
+        config.option.markexpr = "not long"
     root = str(config.rootpath)
     for item in items:
         if root in item.nodeid:
