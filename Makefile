@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo help check test test-long test-release chaos bench docs dist deb lock clean tools release-tools
+.PHONY: run demo help check test test-long test-release chaos bench docs site dist deb lock clean tools release-tools
 
 run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
@@ -55,7 +55,7 @@ release-tools: tools $(foreach name,extensions libraries lowest lowest-client,$(
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/seaweedfs --channel conda-forge seaweedfs=4.18 \
 	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
 
-# Further environments for long tests: third-party libraries, and the lowest versions that each of our packages allows.
+# Further environments for the website, third-party libraries, and the lowest versions that our packages allow.
 $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
@@ -97,6 +97,11 @@ bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
 docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands and settings
 	$(BIN)/python -m tests.documentation.generate
 
+site: $(VENV)/site/stamp ## build the manual and the Python reference as a website in build/site/html
+	$(BIN)/python -m tests.documentation.website
+	PATH="$(abspath $(VENV))/site/bin:$$PATH" zensical build --strict --config-file build/site/mkdocs.yml
+	@echo "To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site/html"
+
 $(VENV)/run.stamp: requirements/run.lock
 	@$(PYTHON) requirements/environment.py run
 
@@ -120,6 +125,7 @@ lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml --extra dev -c requirements/run.lock -o requirements/dev.lock
 	$(COMPILE) --group fuzz -o requirements/fuzz.lock
 	$(COMPILE) pyproject.toml --group extensions -c requirements/run.lock -o requirements/extensions.lock
+	$(COMPILE) --group site -o requirements/site.lock
 	$(COMPILE) --group libraries -o requirements/libraries.lock
 	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements/lowest.lock
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements/lowest-client.lock

@@ -78,6 +78,12 @@ def programs(page: str) -> list[Block]:
     return [block for block in blocks(page) if block.language == "python"]
 
 
+def file_name(block: Block) -> str | None:
+    """Return the name under which the reader saves a program, if a comment in its first line gives one."""
+    found = re.match(r"# (\w+\.py)\n", block.text)
+    return found[1] if found else None
+
+
 def printed(program: Block) -> list[str]:
     """Return a program's documented output: the comments that follow a `print` call or start in the first column."""
     lines = program.text.splitlines()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.documentation.pages import PAGES, PROJECT, Block, Command, blocks, commands
+from tests.documentation.pages import PAGES, PROJECT, Block, Command, blocks, commands, file_name
 from tests.documentation.workplace import Sandbox
 
 pytestmark = pytest.mark.system
@@ -55,10 +55,6 @@ ELSEWHERE = {
             "vaultdb config keys --new-authority ",
         ),
         ("packaging/test_package.py", "test_three_secure_hosts_set_up_as_documented"),
-    ),
-    "from vaultdb import Client\nfrom vaultdb.client import Key\n": (
-        "testing/test_plugin.py",
-        "test_the_tests_of_the_documentation_pass",
     ),
     "import pytest\n": ("testing/test_plugin.py", "test_the_tests_of_the_documentation_pass"),
     **dict.fromkeys(
@@ -111,11 +107,15 @@ def is_elsewhere(block: Block) -> bool:
 
 
 def of_page(page: str) -> list[Command]:
-    """Return the commands to run for a page. A JSON block with a transaction becomes a curl command that sends it."""
+    """Return the commands to run for a page. A JSON block with a transaction becomes a curl command that sends it,
+    and a program with a file name becomes a command that saves it.
+    """
     found = []
     for block in blocks(page):
         if block.language == "json" and '"then"' in block.text:
             found.append(Command(page, block.line, f"curl localhost:11000/txn -d '{block.text}'", ""))
+        elif name := file_name(block):
+            found.append(Command(page, block.line, f"cat > {name} <<'END'\n{block.text}\nEND", ""))
         elif not is_elsewhere(block):
             found += commands(block)
     return found
@@ -138,7 +138,7 @@ def test_the_commands_of_a_page_run(page: str, sandbox: Sandbox) -> None:
 def test_no_block_is_left_out() -> None:
     for page in PAGES:
         for block in blocks(page):
-            assert block.language in ("", "sh", "json") or is_elsewhere(block), (
+            assert block.language in ("", "sh", "json") or file_name(block) or is_elsewhere(block), (
                 f"{page}:{block.line}: nothing runs blocks of {block.language}."
                 " Name the test that runs this one in ELSEWHERE"
             )

@@ -22,7 +22,7 @@ from tests.documentation.pages import PROJECT, Command
 from tests.processes import wait_until
 
 NODES = 5
-PROGRAMS = ("curl", "cut", "grep", "mkdir", "mv", "redis-cli", "sh", "tar")
+PROGRAMS = ("cat", "curl", "cut", "grep", "mkdir", "mv", "redis-cli", "sh", "sleep", "tar")
 SUBSTITUTES = {
     "python": f'exec {sys.executable} "$@"',
     "python3": f'exec {sys.executable} "$@"',
@@ -42,6 +42,8 @@ _OFFLINE = re.compile(r" (backup --local|recover) ")
 _ENDLESS = re.compile(
     r"^(python3? launcher\.py|vaultdb)( start( --config \S+)?)?$|curl -N|node --join|examples\.locks|^python - "
 )
+_SAVED_PROGRAM = re.compile(r"python (?!launcher)\w+\.py")
+"""A command that runs a program which the reader has saved from the page."""
 _ASSIGNMENT = re.compile(r"(\w+)=\$\(.*\)")
 """A command that stores its output in a shell variable, for the commands that follow."""
 _PORT = re.compile(r"\b1([13])00(\d)\b")
@@ -130,7 +132,8 @@ class Sandbox:
             self._variables[assignment[1]] = output
         if command.answer:
             documented = command.answer.replace(f": {_CONFIRMATION}\n", ": ")
-            is_right = answers.is_shown(documented, output, exactly=line.startswith("curl"))
+            exactly = line.startswith("curl") or _SAVED_PROGRAM.match(line) is not None
+            is_right = answers.is_shown(documented, output, exactly=exactly)
             assert is_right, f"{command}\nanswers\n{output}\nand not\n{documented}"
             self._actual_ids |= answers.match_random_ids(documented, output)
         else:
@@ -156,6 +159,8 @@ class Sandbox:
             text = text.replace(_A_LEASE, lease)
         text = re.sub(r"examples\.\w+", rf"\g<0> --nodes {self._nodes()}", text)
         text = re.sub(r"^vaultdb bench\b.*", rf"\g<0> {_SHORT_RUN}", text)
+        if _SAVED_PROGRAM.match(text):
+            text = f"VAULTDB_NODES={self._nodes()} {text}"
         return _PORT.sub(self._port, text)
 
     def _port(self, match: re.Match[str]) -> str:

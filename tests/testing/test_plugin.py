@@ -28,10 +28,9 @@ def outcome_of(directory: Path, *arguments: str) -> str:
 
 
 def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
-    program, tests = programs("docs/developing/testing.md")
-    (tmp_path / "desk.py").write_text(program.text)
+    (tests,) = programs("docs/developing/testing.md")
     (tmp_path / "test_desk.py").write_text(tests.text)
-    assert "8 passed" in outcome_of(tmp_path)
+    assert "5 passed" in outcome_of(tmp_path)
 
 
 @pytest.mark.long

@@ -1,0 +1,102 @@
+"""Prepares the pages from which `make site` builds the website.
+
+The pages keep their paths, so the same links work in the repository and on the site. Only what can be reached from the
+README is included. A link to a public module leads to its reference, and a link to any other source file or folder
+leads to a listing, which the search ignores.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import shutil
+from pathlib import Path
+from posixpath import dirname, join, normpath, relpath
+from types import ModuleType
+
+import yaml
+
+from tests.documentation.pages import PROJECT, text_of
+from vaultdb import client, errors, testing
+
+INDEX = "docs/README.md"
+MODULES = {"vaultdb/client/__init__.py": client, "vaultdb/errors.py": errors, "vaultdb/testing/__init__.py": testing}
+LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+"""Matches the path of a relative link."""
+_IMAGES = (".png", ".svg")
+_ERROR_OPTIONS = "    options: {inherited_members: false, show_labels: false}\n"
+_UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
+
+
+def public_names(module: ModuleType) -> list[str]:
+    """Return the names that a module's reference describes, in the order of the page."""
+    if module is errors:
+        return [name for name, one in vars(errors).items() if inspect.isclass(one) and issubclass(one, Exception)]
+    return sorted(module.__all__, key=lambda name: (name != "Client", name.startswith("Async"), name.isupper(), name))
+
+
+def _site_path(path: str) -> str:
+    """Return the page or image that represents a file or folder of the project."""
+    if path in MODULES:
+        return f"reference/{MODULES[path].__name__}.md"
+    return path if path.endswith((".md", *_IMAGES)) else f"source/{path}.md"
+
+
+def _page(path: str, linked: list[str]) -> str:
+    """Return the page for a file or folder, and add the paths that it links to to `linked`."""
+
+    def link(target: str) -> str:
+        linked.append(normpath(target))
+        return relpath(_site_path(linked[-1]), dirname(_site_path(path)) or ".")
+
+    source = PROJECT / path
+    if module := MODULES.get(path):
+        options = _ERROR_OPTIONS if module is errors else ""
+        entries = (f"::: {module.__name__}.{name}\n{options}" for name in public_names(module))
+        return "\n".join((f"# {module.__name__}\n", *entries))
+    if source.suffix == ".md":
+        # Python-Markdown would take the usage `[NODE] [DURATION]` for a link.
+        text = re.sub(r"<code>.*?</code>", lambda found: found[0].replace("[", "&#91;"), text_of(path))
+        return LINK.sub(lambda found: link(join(dirname(path), found[0])), text)
+    if source.is_dir():
+        names = sorted(file.name for file in source.glob("[!._]*"))
+        listing = "\n".join(f"- [{name}]({link(join(path, name))})" for name in names)
+    else:
+        listing = f"````{source.suffix.removeprefix('.')}\n{text_of(path)}````"
+    return f"{_UNSEARCHED}# {path}\n\n{listing}\n"
+
+
+def files() -> dict[str, bytes]:
+    """Return the content of every page and image, by its path on the site."""
+    found: dict[str, bytes] = {}
+    linked = ["README.md"]
+    while linked:
+        path = linked.pop()
+        if (name := _site_path(path)) not in found:
+            found[name] = (PROJECT / path).read_bytes() if path.endswith(_IMAGES) else _page(path, linked).encode()
+    return found
+
+
+def _navigation() -> list[object]:
+    """Return the menu, which has the sections of the manual's index."""
+    sections = {}
+    for section in text_of(INDEX).split("\n## ")[1:]:
+        links = re.findall(r"^- \[(.*)\]\((.*)\)$", section, re.MULTILINE)
+        sections[section.partition("\n")[0]] = [{title: normpath(f"docs/{path}")} for title, path in links]
+    sections["Reference"][1:1] = [{module.__name__: _site_path(path)} for path, module in MODULES.items()]
+    return [{"Overview": "README.md"}, *({title: pages} for title, pages in sections.items())]
+
+
+def main() -> None:
+    site = PROJECT / "build" / "site"
+    shutil.rmtree(site, ignore_errors=True)
+    for name, content in files().items():
+        path = site / "pages" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
+    configuration = Path(__file__).with_suffix(".yml").read_text(encoding="utf-8")
+    (site / "mkdocs.yml").write_text(configuration + yaml.safe_dump({"nav": _navigation()}), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()
