@@ -199,7 +199,7 @@ def test_a_status_that_cannot_be_written_leaves_the_old_one(tmp_path: Path, monk
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(json, "dump", fail)
+    monkeypatch.setattr(json, "dumps", fail)
     status.write(path, {"node": "node1"})
     assert status.read(path) == {"node": "node0"}
 

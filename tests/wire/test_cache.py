@@ -162,8 +162,8 @@ BUGS = {
     ),
     "a write is published before its keys": (
         writing,
-        "self._append(changes",
-        "self._commit(state); self._append(changes",
+        "self._append(self._reader, changes",
+        "self._commit(state); self._append(self._reader, changes",
     ),
 }
 

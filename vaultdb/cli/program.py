@@ -14,7 +14,7 @@ from vaultdb.supervisor.open_files import raise_open_files_limit
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Keys and values": {
-        "get": ("data.keys", "Show the value of KEY."),
+        "get": ("data.keys", "Show the value or the elements of KEY."),
         "put": ("data.keys", "Set KEY to VALUE, and show the revision."),
         "del": ("data.keys", "Delete the given keys or, after confirmation, a key range."),
         "incr": ("data.keys", "Increment KEY by N (default 1), and show the result."),
@@ -30,7 +30,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "txn": ("data.txn", "Execute several operations atomically."),
         "import": ("transfer.files", "Import keys from CSV, Excel, JSON or a directory of files."),
         "export": ("transfer.files", "Export keys to CSV, JSON Lines or a directory of files."),
-        "import-redis": ("transfer.redis_import", "Copy strings and hashes from a Redis server or Redis Cluster."),
+        "import-redis": ("transfer.redis_import", "Copy the keys of a Redis server or Redis Cluster."),
     },
     "A cluster on this machine": {
         "start": ("admin.local_cluster", "Start the cluster and the monitor."),

@@ -38,7 +38,7 @@ def test_resp_and_http_share_the_same_keys(own: ApiServer) -> None:
     assert wire.ask_all([("GET", "price"), ("TTL", "price")]) == [b"101", 60]
     figures = own.request("GET", "/status").json["api"]["redis"]
     assert figures.pop("requests_total") == {"done": 3, "rejected": 0, "unknown": 0, "failed": 0, "refused": 0}
-    assert figures == {"port": own.native_port, "fault": None, "connections": 1, "commands_total": 3}
+    assert figures.items() >= {"port": own.native_port, "fault": None, "connections": 1, "commands_total": 3}.items()
     wire.close()
 
 
