@@ -35,6 +35,10 @@ ELSEWHERE = {
         "system/test_founding.py",
         "test_on_machines_of_their_own_nodes_wait_to_be_added",
     ),
+    "vaultdb switchover --site ": (
+        "system/test_drill.py",
+        "test_a_switch_of_sites_and_the_failback_cause_no_error_and_lose_nothing",
+    ),
     "vaultdb export friday.csv ": (
         "cli/transfer/test_undo.py",
         "test_an_archive_undoes_what_the_history_no_longer_has",
