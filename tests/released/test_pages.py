@@ -13,7 +13,6 @@ from tests.documentation.workplace import Sandbox
 from tests.patient import PatientCluster
 from tests.released import pages
 from tests.released.releases import PAGES, RELEASES, read
-from vaultdb import Client
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -24,8 +23,9 @@ def named(part: Path | str) -> str:
     return part if isinstance(part, str) else part.name
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def node() -> Iterator[LocalCluster]:
+    """Each page gets its own node, because deleting keys resets neither tapes nor idempotency keys."""
     with PatientCluster(1) as running:
         yield running
 
@@ -35,8 +35,6 @@ def test_the_programs_of_a_page_run(
     release: Path, page: str, node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("VAULTDB_NODES", f"127.0.0.1:{node.base_port}")
-    with Client() as client:
-        client.delete_range(everything=True)
     tutorial.run(pages.programs(read(release, PAGES), page), node)
 
 
