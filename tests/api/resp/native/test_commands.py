@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.api.node import LoopNode
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.test_dispatcher import Client, replies_of, scenario
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.resp.native import grammar, reads
@@ -18,7 +18,10 @@ from vaultdb.errors import Unavailable, Unknown
 
 
 async def ask(client: Client, line: str) -> Any:
-    (answer,) = await client.ask(tuple(line.split()))
+    await client.ask(tuple(line.split()))
+    while not client.client.received:  # A retry may be waiting for a timer.
+        await asyncio.sleep(0.001)
+    (answer,) = replies_of(client.client.received)
     return answer
 
 
