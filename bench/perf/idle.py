@@ -22,7 +22,8 @@ from bench.harness.cluster import LocalCluster
 from vaultdb.runtime.clock import sleep_ms
 
 COLUMNS = ("process", "count", "CPU (% of a core)", "memory (MB)")
-_SETTLE_MS = 5_000
+_SETTLE_MS = 10_000
+"""This includes the start of the processes that run Lua scripts."""
 _NODES_PERCENT_MAX = 10.0
 _MONITOR_PERCENT_MAX = 3.0
 _MONITOR = "monitor"
@@ -56,15 +57,16 @@ def main() -> int:
     arguments = parser.parse_args()
     seconds: float = arguments.seconds
     with LocalCluster(5) as cluster, contextlib.ExitStack() as pages:
+        for _ in range(arguments.pages):
+            pages.enter_context(page(cluster))
+        sleep_ms(_SETTLE_MS)
         pids = {name: [cluster.pids(node)[name] for node in range(5)] for name in cluster.pids(0)}
+        pids["scripts"] = [child.pid for pid in pids["api"] for child in psutil.Process(pid).children(recursive=True)]
         parts = {name: [psutil.Process(pid) for pid in found] for name, found in pids.items()}
         nodes = {pid for found in pids.values() for pid in found}
         others = [process for process in cluster.processes() if process.pid not in nodes]
         parts[_MONITOR] = [process for process in others if "monitor" in " ".join(process.cmdline())]
         parts[_LAUNCHER] = [process for process in others if process not in parts[_MONITOR]]
-        for _ in range(arguments.pages):
-            pages.enter_context(page(cluster))
-        sleep_ms(_SETTLE_MS)
         before = {name: processor_seconds(processes) for name, processes in parts.items()}
         sleep_ms(1000 * seconds)
         used = {name: 100 * (processor_seconds(parts[name]) - before[name]) / seconds for name in parts}
