@@ -301,7 +301,8 @@ class AdminRequests:
         if not raft.is_membership_committed or raft.membership.is_joint:
             return False
         targets = [node for node in raft.membership.voters if node == self._id or raft.progress[node].is_alive]
-        if request.has_paused or raft.transferring != NOBODY or request.argument not in (NOBODY, *targets):
+        has_target = request.argument == NOBODY or request.argument in targets
+        if request.has_paused or raft.transferring != NOBODY or not has_target:
             return True
         raft.propose_membership([], context=render(roster._replace(priority_pause=raft.last_index + 1)))
         request.has_paused = True
