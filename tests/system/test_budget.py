@@ -21,7 +21,7 @@ from vaultdb.wire.ordering import is_supported
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 PUT_BYTECODES = [39_200, 42_200, 58_400]
-"""What `python -m bench bytecodes` last counted. Its `--tree` option shows where a difference comes from."""
+"""The last count of `python -m bench bytecodes`. Its `--tree` option shows where a difference comes from."""
 
 
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each version of Python has different bytecodes")

@@ -1,7 +1,7 @@
 """Brings each member's site, spare mark and leader priority from its configuration into the roster.
 
 A member's own file decides, so that leaders with different files do not undo each other's updates. The member reports
-to the leader for as long as the roster differs. Until a member has first connected, the leader's file stands in.
+to the leader for as long as the roster differs. Until a member has first connected, the leader's file is used.
 """
 
 from __future__ import annotations

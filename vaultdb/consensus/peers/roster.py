@@ -49,7 +49,7 @@ _UNREADABLE = "a member list in the log is damaged or was written by an incompat
 
 
 class Placement(NamedTuple):
-    """What a member's own configuration says about it."""
+    """The settings that a member's own configuration gives it."""
 
     site: str = ""
     leader_priority: int = 0
