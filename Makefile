@@ -46,7 +46,7 @@ tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
-release-tools: tools $(foreach name,extensions libraries lowest lowest-client,$(VENV)/$(name)/stamp)
+release-tools: tools $(foreach name,extensions libraries lowest lowest-client software,$(VENV)/$(name)/stamp)
 	@packaging/install_tools.sh $(RELEASE_PACKAGES)
 	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
@@ -58,6 +58,14 @@ release-tools: tools $(foreach name,extensions libraries lowest lowest-client,$(
 # Further environments for the website, third-party libraries, and the lowest versions that our packages allow.
 $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	touch $@
+
+# NautilusTrader and cryptofeed need Python 3.12: the one on the PATH or in pyenv, or else conda-forge's.
+$(VENV)/software/stamp: requirements/software.lock $(VENV)/dev.stamp
+	rm -rf $(@D)
+	PYENV_VERSION=3.12 python3.12 -m venv $(@D) || { rm -rf $(@D) \
+	  && micromamba create --quiet --yes --prefix $(abspath $(@D)) --channel conda-forge python=3.12 pip; }
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	touch $@
 
@@ -127,6 +135,7 @@ lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml --group extensions -c requirements/run.lock -o requirements/extensions.lock
 	$(COMPILE) --group site -o requirements/site.lock
 	$(COMPILE) --group libraries -o requirements/libraries.lock
+	$(COMPILE) --group software --python-version 3.12 -o requirements/software.lock
 	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements/lowest.lock
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements/lowest-client.lock
 	npm install --prefix tests/clients/typescript --package-lock-only --omit-lockfile-registry-resolved --ignore-scripts --no-audit
