@@ -88,6 +88,9 @@ GROUPS = {
         "failover": Benchmark(
             "faults.failover", "both of these, in one table with etcd (root)", (*_FAULT_TOOLS, *_OTHER_STORES)
         ),
+        "lost-writes": Benchmark(
+            "faults.lost_writes", "writes lost in a failover, beside Redis (root)", (*_FAULT_TOOLS, *_OTHER_STORES[1:])
+        ),
         "process-kills": Benchmark("faults.process_kills", "kills single processes, which supervisors restart"),
         "prevote": Benchmark("faults.prevote", "reconnects a follower after a partition, with and without PreVote"),
         "membership": Benchmark("faults.membership", "adds and removes members, and transfers the leadership"),

@@ -8,7 +8,7 @@ Each cluster class extends the one above it, so all have the interface of LocalC
     deployment.py   Deployment          set up and administered with `vaultdb` commands, as by an operator
     machines.py     MachineCluster      each host also has its own disk and clocks
 
-encrypted.py has two variants for tests of key management, and etcd.py runs etcd for comparison.
+encrypted.py has two variants for tests of key management. etcd.py and sentinel.py run etcd and Redis for comparison.
 
     network.py, partition.py    cut links: with nftables, or without root through relays (redirect_ports.py)
     lossy_proxy.py              drops replies to clients
