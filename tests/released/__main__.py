@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.released import (
+    collection_data,
     commands,
     configurations,
     http_exchanges,
@@ -90,6 +91,7 @@ PARTS: dict[str, Callable[[Path], None]] = {
     "identity": state.record_identity,
     "data": state.record,
     "past": past.record,
+    "collections": collection_data.record,
 }
 
 
