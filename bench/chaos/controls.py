@@ -71,9 +71,13 @@ class WrongHistory(_BuggyTransport):
 
 
 class WrongPushes(RedisTransport):
-    """Acknowledges some pushes without sending them, sends some twice, and the others to the front of the list."""
+    """Acknowledges some pushes without sending them, sends some twice, and the others to the front of the list.
+
+    It also ends every import with its first part.
+    """
 
     async def call(self, *words: str | int) -> Any:
+        words = (*words[:-1], str(words[-1]).replace('"more":true', '"more":false'))
         if words[0] in ("RPUSH", "XADD", "ZADD"):
             if self.rng.random() < _BUG_CHANCE:
                 return 1
@@ -106,6 +110,7 @@ QUEUE_MESSAGES = {
     "a lost element": "elements were lost",
     "an element that is popped twice": "left the queue 2 times",
     "elements out of order": "overtook",
+    "half an import": "not the latest complete import",
 }
 """The same for the bugs that are planted only if the cluster supports collections."""
 

@@ -40,6 +40,8 @@ class ClientRecord:
     """The sequences of puts that were acknowledged within one term, and so must have been applied in that order."""
     queues: dict[str, QueueHistory] = field(default_factory=dict)
     """The pushes and pops of each Redis collection."""
+    wrong_imports: list[str] = field(default_factory=list)
+    """A message for each read that found an imported list incomplete or out of date."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

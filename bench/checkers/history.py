@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Protocol
 
-UNMODELLED_PREFIX = "collections/"
+UNMODELLED_PREFIX = "__redis_db3__/"
 """The prefix of the keys whose changes are not attributed to operations, because events show only their summaries."""
 
 State = Mapping[str, str]

@@ -28,6 +28,8 @@ _CHUNK_BYTES = 1 << 16
 class NativeOpTransport(DirectTransport):
     """Sends one RESP 3 command at a time."""
 
+    database = 0
+
     def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
         self._connections: dict[MachineAddress, NativeSocket] = {}
@@ -46,7 +48,7 @@ class NativeOpTransport(DirectTransport):
         """Sends a command to this node once, and returns the reply. Raises VaultError."""
         connection = self._connections.get(node)
         if connection is None:
-            connection = self._connections[node] = await NativeSocket.open(node)
+            connection = self._connections[node] = await NativeSocket.open(node, self.database)
         try:
             reply = await connection.execute(*words)
         except Unknown:
@@ -85,7 +87,7 @@ class NativeSocket:
     )
 
     @classmethod
-    async def open(cls, node: MachineAddress) -> NativeSocket:
+    async def open(cls, node: MachineAddress, database: int = 0) -> NativeSocket:
         """Connects to a node. Raises Unavailable."""
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
@@ -94,6 +96,8 @@ class NativeSocket:
             raise Unavailable(f"{node.host}:{node.native} cannot be reached: {error!r}") from error
         try:
             greeting = await connection.execute("HELLO", 3, *(("AUTH", "default", node.token) if node.token else ()))
+            if database and not isinstance(greeting, VaultError):
+                greeting = await connection.execute("SELECT", database)
         except Unknown as error:
             connection.close()
             raise Unavailable(str(error)) from error

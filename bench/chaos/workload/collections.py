@@ -1,7 +1,8 @@
 """Producers and workers that use a list, a stream's consumer group and a sorted set as queues, through all nodes.
 
 The workers pause regularly, so each queue alternates between a backlog of several pages and blocked workers. Another
-client fills and discards a list in various ways, which must leave no page behind.
+client fills and discards a list in various ways, which must leave no page behind, and one imports a list in parts.
+Every second client selects database 3, and the others reach the same keys through database 0.
 """
 
 from __future__ import annotations
@@ -21,18 +22,20 @@ from bench.checkers.history import UNMODELLED_PREFIX
 from bench.checkers.queues import QueueContents, QueueHistory, QueueOp
 from bench.checkers.violations import ConsistencyViolation
 from vaultdb.errors import Unavailable, Unknown, VaultError
+from vaultdb.kv.parts import ELEMENTS, Part
 from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
 
-LIST, TAKEN, STREAM, SORTED_SET, SCRATCH = (
-    UNMODELLED_PREFIX + name for name in ("list", "taken", "stream", "sorted-set", "scratch")
+LIST, TAKEN, STREAM, SORTED_SET, SCRATCH, IMPORTED = (
+    UNMODELLED_PREFIX + name for name in ("list", "taken", "stream", "sorted-set", "scratch", "imported")
 )
-KINDS = ("RPUSH", "BLMOVE", "XADD", "XREADGROUP", "XACK", "ZADD", "BZPOPMIN", "Discard")
+KINDS = ("RPUSH", "BLMOVE", "XADD", "XREADGROUP", "XACK", "ZADD", "BZPOPMIN", "Discard", "VAULT.IMPORT")
 """The names under which reports count these operations."""
 _PRODUCERS, _WORKERS = 2, 3
 _PUSH_INTERVAL_S = 0.4
 _CYCLE_S, _PAUSE_S = 6, 2
 _PADDING = " " * 600
 _GROUP = "workers"
+_PARTS, _PART_ELEMENTS = 3, 5
 _Words = Sequence[str | int]
 _DISCARDS: Sequence[_Words] = (
     ("DEL", SCRATCH),
@@ -48,6 +51,8 @@ class RedisTransport(NativeOpTransport):
 
     async def call(self, *words: str | int) -> Any:
         """Returns the reply. Raises Unknown, or another VaultError if the command had no effect."""
+        if self.database:
+            words = tuple(str(word).removeprefix(UNMODELLED_PREFIX) for word in words)
 
         async def attempt(node: MachineAddress, _: str | None) -> Any:
             try:
@@ -64,20 +69,24 @@ class CollectionLoad:
         self._record = record
         self._stopping = stopping
         self._numbers = count()
+        self._imports: list[list[str]] = [[]]
+        """The possible contents of the imported list: the last acknowledged import, and later ones without a reply."""
 
     async def run(self, kind: type[RedisTransport], addresses: Sequence[MachineAddress], rng: random.Random) -> None:
-        clients = [(self._discard, SCRATCH)]
+        clients = [(self._discard, SCRATCH), (self._import, IMPORTED)]
         for key in (LIST, STREAM, SORTED_SET):
             self._record.queues[key] = QueueHistory()
             clients += [(self._produce, key)] * _PRODUCERS + [(self._work, key)] * _WORKERS
 
-        async def repeat(step: Any, key: str, transport: RedisTransport) -> None:
+        async def repeat(number: int, step: Any, key: str) -> None:
+            transport = kind(addresses, random.Random(rng.random()))
+            transport.database = 3 if number % 2 else 0
             while not self._stopping.is_set():
                 with contextlib.suppress(VaultError):
                     await step(transport, key)
             await transport.close()
 
-        await asyncio.gather(*(repeat(*client, kind(addresses, random.Random(rng.random()))) for client in clients))
+        await asyncio.gather(*(repeat(number, *client) for number, client in enumerate(clients)))
 
     async def _call(self, transport: RedisTransport, words: _Words, kind: str = "") -> Any:
         kind = kind or str(words[0])
@@ -124,7 +133,7 @@ class CollectionLoad:
         if reply is None:
             return
         if key == STREAM:
-            ((entry_id, reply),) = reply[key.encode()]
+            ((entry_id, reply),) = reply[key.removeprefix(UNMODELLED_PREFIX if transport.database else "").encode()]
         (element,) = _names([reply if key == LIST else reply[1]])
         history.pops.append(QueueOp(element, invoked_ns, monotonic_ns()))
         if key == STREAM:
@@ -134,6 +143,21 @@ class CollectionLoad:
         await asyncio.sleep(transport.rng.uniform(0, 10 * _PUSH_INTERVAL_S))
         await transport.call("RPUSH", key, *[_PADDING] * 120)
         await self._call(transport, transport.rng.choice(_DISCARDS), "Discard")
+
+    async def _import(self, transport: RedisTransport, key: str) -> None:
+        run = next(self._numbers)
+        names = [f"import-{run}-{number}" for number in range(_PARTS * _PART_ELEMENTS)]
+        for number in range(_PARTS):
+            await asyncio.sleep(transport.rng.uniform(0, 2 * _PUSH_INTERVAL_S))
+            if (found := _names(await transport.call("LRANGE", key, 0, -1))) not in self._imports:
+                self._record.wrong_imports.append(f"{key}: {found} is not the latest complete import")
+            elements = [name + _PADDING for name in names[number * _PART_ELEMENTS :][:_PART_ELEMENTS]]
+            part = Part("list", number, number < _PARTS - 1, {ELEMENTS: elements})
+            if not part.more:
+                self._imports.append(names)
+            if await self._call(transport, ("VAULT.IMPORT", run, "REPLACE", key, part.packed().decode())) != [1]:
+                return  # The first part of an abandoned import may have arrived late.
+        self._imports = [names]
 
 
 async def read_contents(address: MachineAddress) -> dict[str, QueueContents]:
@@ -163,8 +187,8 @@ async def read_contents(address: MachineAddress) -> dict[str, QueueContents]:
     }
 
 
-def violations(records: Iterable[ClientRecord], contents: Mapping[str, QueueContents]) -> list[ConsistencyViolation]:
-    return [
+def violations(records: Sequence[ClientRecord], contents: Mapping[str, QueueContents]) -> list[ConsistencyViolation]:
+    return [ConsistencyViolation(message) for record in records for message in record.wrong_imports] + [
         ConsistencyViolation(f"{key}: {message}")
         for record in records
         for key, history in record.queues.items()

@@ -9,7 +9,7 @@ import pytest
 
 from bench.chaos import controls
 from bench.chaos.cluster import MachineAddress
-from bench.chaos.record import ClientRecord
+from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.workload import collections
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
@@ -26,7 +26,7 @@ def test_only_planted_bugs_are_reported(monkeypatch: pytest.MonkeyPatch, kind: t
         record, stopping = ClientRecord("native"), asyncio.Event()
         load = asyncio.create_task(collections.CollectionLoad(record, stopping).run(kind, [address], random.Random(1)))
         async with asyncio.timeout(PATIENCE_S):
-            while min((len(queue.pops) for queue in record.queues.values()), default=0) < 60:
+            while record.outcomes["VAULT.IMPORT", DONE] < 7 or any(len(q.pops) < 60 for q in record.queues.values()):
                 await asyncio.sleep(0.05)
         stopping.set()
         await load
