@@ -26,15 +26,17 @@ def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
     a transaction, and for tokens that may not read all keys.
     """
     monkeypatch.setattr(server, "_key_count", server.CachedKeyCount())
+    monkeypatch.setattr(server, "_COUNT_WAIT_S", PATIENCE_S)
 
     async def run() -> None:
         connections = connections_of(LoopNode())
         client, other = Client(None, connections), Client(None, connections)
         await subscribed(other, "SUBSCRIBE", "news")
-        await client.ask(("MSET", "a", 1, "b", 2))
+        await client.ask(("MSET", "a", 1, "__redis_db15__/b", 2))
         (info,) = await client.ask(("INFO",))
         found = fields_of(info)
         assert found["db0"] == "keys=2,expires=0,avg_ttl=0"
+        assert (found["db15"], found.get("db3")) == ("keys=1,expires=0,avg_ttl=0", None)
         assert (found["connected_clients"], found["maxclients"], found["total_connections_received"]) == (
             "2",
             "10",

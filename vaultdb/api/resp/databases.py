@@ -14,7 +14,8 @@ from vaultdb.runtime.logs import logger
 
 SESSION_DATABASE, STALE_DATABASE = 1, 2
 SHARED_DATABASES = (0, SESSION_DATABASE, STALE_DATABASE)
-PREFIXES = tuple(b"" if number in SHARED_DATABASES else b"__redis_db%d__/" % number for number in range(16))
+COMMON_PREFIX = b"__redis_db"
+PREFIXES = tuple(b"" if number in SHARED_DATABASES else COMMON_PREFIX + b"%d__/" % number for number in range(16))
 """The key prefix of each database."""
 _BY_PREFIX = {prefix: number for number, prefix in enumerate(PREFIXES) if prefix}
 

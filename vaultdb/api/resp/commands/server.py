@@ -16,10 +16,11 @@ from pathlib import Path
 
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import NodeCommand, SessionCommand, SessionHandler, Subcommands, reply_ok
-from vaultdb.api.resp.databases import PREFIXES
+from vaultdb.api.resp.databases import COMMON_PREFIX, PREFIXES
 from vaultdb.api.resp.replies import OK, CommandError, Reply
 from vaultdb.api.resp.session import REDIS_VERSION, RedisSession
 from vaultdb.errors import Forbidden, VaultError
@@ -41,12 +42,12 @@ class CachedKeyCount:
     """
 
     def __init__(self) -> None:
-        self._keys: int | None = None
+        self._keys: dict[int, int] = {}
         self._due_ns = 0
         self._task: asyncio.Future[None] | None = None
 
-    async def get(self, node: Node) -> int | None:
-        """Return a recent number of keys, or None if there is none yet."""
+    async def get(self, node: Node) -> dict[int, int]:
+        """Return recent numbers of keys by database, if there are any yet. Database 0 includes the others."""
         if self._task is None and monotonic_ns() >= self._due_ns:
             self._task = asyncio.ensure_future(self._count(node))
         if self._task is not None:
@@ -54,12 +55,20 @@ class CachedKeyCount:
         return self._keys
 
     async def _count(self, node: Node) -> None:
+        async def count(prefix: bytes) -> int:
+            page, _ = await node.scans.count(ScanSpec(Range.of_prefix(prefix), STALE, is_monitoring=True))
+            return page.keys
+
         started_ns = monotonic_ns()
         try:
-            page, _ = await node.scans.count(ScanSpec(level=STALE, is_monitoring=True))
-            self._keys = page.keys
+            keys = {0: await count(b"")}
+            if await count(COMMON_PREFIX):
+                for database, prefix in enumerate(PREFIXES):
+                    if prefix:
+                        keys[database] = await count(prefix)
+            self._keys = keys
         except VaultError:
-            self._keys = None
+            self._keys = {}
         finally:
             now_ns = monotonic_ns()
             self._due_ns = now_ns + _COUNT_PAUSE_FACTOR * (now_ns - started_ns)
@@ -104,8 +113,8 @@ def _sections(session: RedisSession) -> dict[str, dict[str, object]]:
 async def _info(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     sections = _sections(session)
     if _is_wanted("Keyspace", arguments) and _may_read_all(session):
-        keys = await _key_count.get(node)
-        sections["Keyspace"] = {"db0": f"keys={keys},expires=0,avg_ttl=0"} if keys else {}
+        counts = (await _key_count.get(node)).items()
+        sections["Keyspace"] = {f"db{number}": f"keys={keys},expires=0,avg_ttl=0" for number, keys in counts if keys}
     return _format_info(sections, arguments)
 
 
