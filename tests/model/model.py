@@ -23,7 +23,13 @@ ENTRIES = tuple(f"{TAPE}{number:020}" for number in range(1, 11))
 POSITION, CONSUMER_LOCK = f"consumer/c/{TAPE}", f"lock/consumer/c/{TAPE}"
 ACCOUNTS, ORDERS = ("cash/1", "cash/2"), ("open/1", "open/2", "open/3")
 """Only transaction functions put these keys."""
-ALL_KEYS = tuple(sorted((*KEYS, *ACCOUNTS, *ORDERS, *ENTRIES, POSITION, CONSUMER_LOCK)))
+DATABASE = "__redis_db3__/"
+DATABASE_KEYS = IMPORTED, STREAM = f"{DATABASE}a", f"{DATABASE}b/1"
+"""The keys of Redis database 3. Without their prefix, they equal other keys."""
+PARTS, PROGRESS = f"{IMPORTED}.vaultdb-import", f"{IMPORTED}.vaultdb-import-progress"
+ALL_KEYS = tuple(
+    sorted((*KEYS, *DATABASE_KEYS, PARTS, PROGRESS, *ACCOUNTS, *ORDERS, *ENTRIES, POSITION, CONSUMER_LOCK))
+)
 _NAMES = (*ALL_KEYS, *PREFIXES)
 """A prefix stands for all keys under it that were never written."""
 
@@ -46,6 +52,13 @@ class Span(NamedTuple):
         return [name for name in _NAMES if self.has(name) or name == outer]
 
 
+class Group(NamedTuple):
+    """The consumer group of a stream. Its fields name entries by their elements."""
+
+    last: bytes = b""
+    pending: tuple[bytes, ...] = ()
+
+
 class Item(NamedTuple):
     value: bytes
     revision: int = 0
@@ -54,6 +67,8 @@ class Item(NamedTuple):
     kind: str = ""
     """The type of a Redis collection. Its value is then the summary."""
     elements: tuple[bytes, ...] = ()
+    """An element of a hash has the form `field=value`."""
+    group: Group | None = None
 
     @property
     def is_bound(self) -> bool:

@@ -13,6 +13,7 @@ from vaultdb.api.resp.session import RedisServerIdentity
 from vaultdb.testing import MemoryNode
 
 HOST = "127.0.0.1"
+HASH_BYTES_MAX = 40
 
 
 class ListeningNode(MemoryNode):
@@ -20,6 +21,7 @@ class ListeningNode(MemoryNode):
         """The Python client uses only HTTP unless `announces_native_port` is set."""
         super().__init__(history_revisions=history_revisions)
         self._consensus.clock_ms = start_ms
+        self._api.hash_bytes_max = HASH_BYTES_MAX
         self._listeners = [socket.create_server((HOST, 0)) for _ in range(2)]
         self.http_port, self.native_port = (listener.getsockname()[1] for listener in self._listeners)
         asyncio.run_coroutine_threadsafe(self._listen(), self._loop).result()

@@ -11,7 +11,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.model.model import ALL_KEYS, PREFIXES, Span, has_summary
+from tests.model.model import ALL_KEYS, DATABASE, PREFIXES, Span, has_summary
+from tests.model.redis_commands import id_of
 from tests.model.world import Moment, World, expect, time_of
 from vaultdb.client import Change, Difference, Entry
 from vaultdb.errors import BadRequest, Compacted, Rejected
@@ -64,13 +65,21 @@ def redis_keys(world: World) -> None:
     keys, size, *ttls = world.redis.ask_all([("KEYS", "*"), ("DBSIZE",), *(("PTTL", key) for key in deadlines)])
     expect((sorted(keys), size), (sorted(map(str.encode, model.keys)), len(model.keys)))
     expect(dict(zip(deadlines, ttls, strict=True)), deadlines)
+    if names := sorted(key.removeprefix(DATABASE).encode() for key in model.keys if key.startswith(DATABASE)):
+        _, keys, size, _ = world.redis.ask_all([("SELECT", 3), ("KEYS", "*"), ("DBSIZE",), ("SELECT", 0)])
+        expect((keys, size), (names, len(names)))
 
 
 @reader
 def elements(world: World) -> None:
     reads = {"list": ("LRANGE", 0, -1), "set": ("SMEMBERS",), "zset": ("ZRANGE", 0, -1), "stream": ("XRANGE", "-", "+")}
     for key, item in world.model.keys.items():
-        if item.kind:
+        if item.group:
+            pending = world.redis.ask("XPENDING", key, "g", "-", "+", 1_000)
+            expect([one[0] for one in pending], [*map(id_of, item.group.pending)])
+        if item.kind == "hash":
+            expect(world.redis.ask("HGETALL", key), [word for one in item.elements for word in one.split(b"=")])
+        elif item.kind:
             name, *arguments = reads[item.kind]
             found = world.redis.ask(name, key, *arguments)
             expect([one[1][1] if item.kind == "stream" else one for one in found], list(item.elements))

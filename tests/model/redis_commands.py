@@ -8,8 +8,10 @@ from typing import Any
 from unittest.mock import ANY
 
 from tests.api.resp.wire import Request
-from tests.model.model import Draft, Failed, Item
+from tests.model.model import IMPORTED, PARTS, PROGRESS, STREAM, Draft, Failed, Group, Item
+from tests.model.node import HASH_BYTES_MAX
 from tests.model.world import DURATIONS_MS, World
+from vaultdb.limits import IMPORT_PARTS_TTL_MS
 
 Effect = Callable[[Draft], Any]
 """Applies a command to the draft and returns the reply. Raises Failed, before any change, if the reply is an error."""
@@ -41,7 +43,7 @@ def set_(world: World, key: str) -> tuple[Request, Effect]:
         if option == "NX" and key in draft.keys:
             return None
         item = Item(value, deadline_ms=draft.now_ms + ttl_ms if option == "PX" else 0)
-        kept = draft.keys.get(key, item)._replace(value=value, kind="", elements=())
+        kept = draft.keys.get(key, item)._replace(value=value, kind="", elements=(), group=None)
         draft.put(key, kept if option == "KEEPTTL" else item)
         return b"OK"
 
@@ -97,6 +99,8 @@ def persist(_: World, key: str) -> tuple[Request, Effect]:
 
 
 def _fields(draft: Draft, key: str) -> dict[str, str]:
+    if key in draft.keys and draft.keys[key].kind == "hash":
+        return dict(element.decode().split("=") for element in draft.keys[key].elements)
     value = _plain_value(draft, key)
     if value is not None and not value.startswith(b"{"):
         raise Failed
@@ -106,7 +110,10 @@ def _fields(draft: Draft, key: str) -> dict[str, str]:
 def _store(draft: Draft, key: str, fields: dict[str, str]) -> None:
     if fields:
         value = json.dumps(fields, separators=(",", ":")).encode()
-        draft.put(key, draft.keys.get(key, Item(b""))._replace(value=value))
+        item = draft.keys.get(key, Item(b""))._replace(value=value)
+        if item.kind or len(value) > HASH_BYTES_MAX:
+            item = item._replace(kind="hash", elements=tuple(sorted("=".join(one).encode() for one in fields.items())))
+        draft.put(key, item)
     else:
         draft.delete(key)
 
@@ -114,6 +121,8 @@ def _store(draft: Draft, key: str, fields: dict[str, str]) -> None:
 @command
 def hset(world: World, key: str) -> tuple[Request, Effect]:
     name, value = world.pick("fg"), str(world.random.randrange(100))
+    if world.has_collections and world.chance(0.8):
+        value = value.zfill(HASH_BYTES_MAX)
 
     def effect(draft: Draft) -> int:
         fields = _fields(draft, key)
@@ -137,13 +146,24 @@ def hdel(world: World, key: str) -> tuple[Request, Effect]:
     return ("HDEL", key, name), effect
 
 
+def _new_element(world: World) -> bytes:
+    world.counts["collection"] += 1
+    return b"%09d" % world.counts["collection"]
+
+
+def id_of(element: bytes) -> bytes:
+    return b"%d-0" % int(element)
+
+
 def collection(world: World, key: str) -> tuple[Request, Effect]:
     """Add an element to a collection, or remove its first."""
     known = world.model.keys.get(key, Item(b""))
-    kind, adds = known.kind or world.pick(("list", "set", "zset", "stream")), not known.elements or world.chance(0.6)
-    world.counts["collection"] += 1
-    element = b"%09d" % world.counts["collection"] if adds else known.elements[0]
-    entry_id = b"%d-0" % int(element)
+    kind = known.kind or world.pick(("list", "set", "zset", "stream", "hash"))
+    adds = not known.elements or world.chance(0.6)
+    if kind == "hash":
+        return (hset if adds else hdel)(world, key)
+    element = _new_element(world) if adds else known.elements[0]
+    entry_id = id_of(element)
     requests: dict[str, tuple[Request, Request]] = {
         "list": (("LREM", key, 1, element), ("RPUSH", key, element)),
         "set": (("SREM", key, element), ("SADD", key, element)),
@@ -164,6 +184,72 @@ def collection(world: World, key: str) -> tuple[Request, Effect]:
     return requests[kind][adds], effect
 
 
+def consumer_group(world: World, _: str) -> tuple[Request, Effect]:
+    """Take the next step towards a stream with a group that reads and acknowledges entries."""
+    known, name = world.model.keys.get(STREAM, Item(b"", kind="stream")), world.name_of(STREAM)
+
+    def stream(draft: Draft) -> Item:
+        if (item := draft.keys.get(STREAM, Item(b"", kind="stream"))).kind != "stream":
+            raise Failed
+        return item
+
+    def create(draft: Draft) -> bytes:
+        if stream(draft).group:
+            raise Failed
+        draft.put(STREAM, stream(draft)._replace(group=Group()))
+        return b"OK"
+
+    def read(draft: Draft) -> object:
+        if (item := stream(draft)).group is None:
+            raise Failed
+        if not (new := [one for one in item.elements if one > item.group.last]):
+            return None
+        draft.put(STREAM, item._replace(group=Group(new[-1], (*item.group.pending, *new))))
+        return [[name.encode(), [[id_of(one), [b"field", one]] for one in new]]]
+
+    def acknowledge(draft: Draft) -> int:
+        if (item := stream(draft)).group is None or item.group.pending[:1] != (first,):
+            return 0
+        draft.put(STREAM, item._replace(group=Group(item.group.last, item.group.pending[1:])))
+        return 1
+
+    if known.kind != "stream":
+        return delete(world, STREAM)
+    if known.group is None:
+        return ("XGROUP", "CREATE", STREAM, "g", 0, "MKSTREAM"), create
+    if known.group.pending and world.chance(0.5):
+        first = known.group.pending[0]
+        return ("XACK", STREAM, "g", id_of(first)), acknowledge
+    if max(known.elements, default=b"") > known.group.last:
+        return ("XREADGROUP", "GROUP", "g", "c", "STREAMS", STREAM, ">"), read
+    return collection(world, STREAM)
+
+
+def import_part(world: World, _: str) -> tuple[Request, Effect]:
+    """Import a part of a list, which is usually the one that must come next. Scripts cannot do this."""
+    due = int(world.model.keys.get(PROGRESS, Item(b"run 0")).value.split()[1])
+    number, more, mode = world.pick((due, due, due, 0, due + 1)), world.chance(0.5), world.pick(("NX", "REPLACE"))
+    element, ttl_ms = _new_element(world), 0 if more else world.pick((0, 3_000))
+    part = {"vaultdb_type": "list", "part": number, "more": more, "ttl_ms": ttl_ms, "elements": [element.decode()]}
+
+    def effect(draft: Draft) -> list[object]:
+        if number and draft.entry(PROGRESS).value != b"run %d" % number:
+            return [Failed]
+        item = Item(b"", kind="list", elements=(*(draft.keys[PARTS].elements if number else ()), element))
+        draft.delete(PARTS)
+        draft.delete(PROGRESS)
+        if more:
+            for key, one in (PARTS, item), (PROGRESS, Item(b"run %d" % (number + 1))):
+                draft.put(key, one._replace(deadline_ms=draft.now_ms + IMPORT_PARTS_TTL_MS))
+        elif mode == "NX" and IMPORTED in draft.keys:
+            return [0]
+        else:
+            draft.put(IMPORTED, item._replace(deadline_ms=ttl_ms and draft.now_ms + ttl_ms))
+        return [1]
+
+    return ("VAULT.IMPORT", "run", mode, IMPORTED, json.dumps(part)), effect
+
+
 @command
 @command
 @command
@@ -177,4 +263,4 @@ def publish(world: World, key: str) -> tuple[Request, Effect]:
         draft.messages.append((key.encode(), message))
         return ANY  # The number of subscribers is 0 in a script.
 
-    return ("PUBLISH", key, message), effect
+    return ("PUBLISH", key.encode(), message), effect

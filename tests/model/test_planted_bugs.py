@@ -19,6 +19,7 @@ from vaultdb.api.auth.authorized_node import AuthorizedNode
 from vaultdb.api.auth.rate_limits import _Bucket
 from vaultdb.api.gateway import history
 from vaultdb.api.http.protocol.history_pages import versions_response
+from vaultdb.api.resp.commands import hashes, importing, keyspace, stream_reads
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
@@ -38,9 +39,13 @@ from vaultdb.storage.history.time_search import TimeSearch
 
 pytestmark = pytest.mark.sources
 
-SEEDS = range(1, 41)
+SEEDS = 40
 FIRST_SEEDS = {
     "a list reverses its values": 50,
+    "a hash tree cuts its values": 50,
+    "a delivery is not pending": 50,
+    "an import drops the ttl": 50,
+    "a database counts all keys": 50,
     "a rule keeps one change too few": 6,
     "a purge leaves the values in the history": 4,
     "a resumed watch gets purged values": 11,
@@ -119,6 +124,10 @@ BUGS = {
     "a read-only result is not checked": Bug("transfer", TransactCall._finish, "attempt.reads.is_consistent", "True"),
     "an entry is committed twice": Bug("consume", BaseConsumer._send_commit, "bool(operations)", "False"),
     "a list reverses its values": Bug("elements", Tree.insert, "len(values), values", "len(values), [values[0][::-1]]"),
+    "a hash tree cuts its values": Bug("elements", hashes._store_fields, "changes[name])", "changes[name][1:])"),
+    "a delivery is not pending": Bug("elements", stream_reads._deliver_new, "request.needs_ack", "False"),
+    "an import drops the ttl": Bug("redis_keys", importing._import_part, 'b"", part.ttl_ms', 'b"", 0'),
+    "a database counts all keys": Bug("redis_keys", keyspace._dbsize, "session.key_prefix", 'b""'),
     "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
 }  # fmt: skip
 
@@ -130,14 +139,14 @@ def find(bug: Bug, monkeypatch: pytest.MonkeyPatch, first_seed: int = 1) -> Fail
     exec(source.replace(bug.right, bug.wrong), bug.function.__globals__, defined)
     monkeypatch.setattr(bug.function, "__code__", defined[bug.function.__name__].__code__)
     others = [one.__name__ for one in (*READERS, *FOLLOWERS) if one.__name__ != bug.reader]
-    for seed in dict.fromkeys([first_seed, *SEEDS]):
+    for seed in range(first_seed, first_seed + SEEDS):
         try:
             run(seed, without=[*others, "revert"])  # A revert reads the past too.
         except Failure as failure:
             if failure.name != bug.reader or not isinstance(failure.__cause__, Mismatch | pytest.fail.Exception):
                 raise
             return failure
-    pytest.fail(f"{len(SEEDS)} seeds did not find the bug")
+    pytest.fail(f"{SEEDS} seeds did not find the bug")
 
 
 def test_a_node_that_refuses_all_historical_reads_fails(monkeypatch: pytest.MonkeyPatch) -> None:

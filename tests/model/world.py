@@ -15,7 +15,7 @@ import click
 from click.testing import CliRunner
 
 from tests.api.resp.wire import Wire
-from tests.model.model import ENTRIES, KEYS, PREFIXES, Model, Span
+from tests.model.model import DATABASE, DATABASE_KEYS, ENTRIES, KEYS, PREFIXES, Model, Span
 from tests.model.node import HOST, ListeningNode
 from vaultdb import Client
 from vaultdb.cli import Setting, cli
@@ -79,12 +79,24 @@ class World:
         self.address = f"{HOST}:{self.node.http_port}"
         self.client: Client[bytes] = stack.enter_context(Client(self.address, timeout_s=patience_s))
         self.redis = self.connect()
+        self.database = 0
         self.http = stack.enter_context(closing(HTTPConnection(self.address, timeout=patience_s)))
 
     def connect(self) -> Wire:
         wire = self.stack.enter_context(closing(Wire(self.node.native_port)))
         wire.socket.settimeout(self.patience_s)
         return wire
+
+    def select(self, database: int) -> None:
+        """Select the database of `redis`, and of the keys that `key` picks."""
+        if database != self.database:
+            self.note("SELECT", database)
+            expect(self.redis.ask("SELECT", database), b"OK")
+            self.database = database
+
+    def name_of(self, key: str) -> str:
+        """Return the name of a key in the selected database."""
+        return key.removeprefix(DATABASE) if self.database else key
 
     def command_line(self, name: str, *arguments: str) -> str:
         """Run a `vaultdb` command and return its output. Errors are raised, not printed."""
@@ -132,6 +144,8 @@ class World:
         """Pick a key. One key is picked more often, so that it reaches the limits of rules and has a history to
         purge.
         """
+        if self.database or (self.has_collections and self.chance(0.05)):
+            return self.pick(DATABASE_KEYS)
         if self.model.last_number and self.chance(0.05):
             return ENTRIES[self.model.last_number - 1]
         return self._hot_key if self.chance(0.35) else self.pick(KEYS)

@@ -32,7 +32,7 @@ from tests.model.model import (
     Span,
     has_summary,
 )
-from tests.model.redis_commands import COMMANDS, Effect, collection
+from tests.model.redis_commands import COMMANDS, Command, Effect, collection, consumer_group, import_part
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from vaultdb import AsyncClient, errors
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
@@ -450,19 +450,29 @@ def _reply_of(effect: Effect, draft: Draft) -> Any:
         return Failed
 
 
-def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> None:
+def _with_failures(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [*map(_with_failures, reply)]
+    return Failed if str(reply).startswith(("-ERR", "-WRONGTYPE", "-BUSYGROUP", "-NOGROUP")) else reply
+
+
+def _redis(world: World, count: int, send: Callable[[list[Request]], Any], *others: Command) -> None:
     """Run `count` random commands as one atomic write. `send` returns their replies."""
-    commands = COMMANDS + [collection] * (len(COMMANDS) if world.has_collections else 0)
+    commands = COMMANDS + [collection, consumer_group, *others] * (len(COMMANDS) if world.has_collections else 0)
+    world.select(3 if world.has_collections and world.chance(0.25) else 0)
     calls = [world.pick(commands)(world, world.key()) for _ in range(count)]
-    requests, draft = [request for request, _ in calls], world.model.draft()
+    requests = [tuple(world.name_of(one) if type(one) is str else one for one in words) for words, _ in calls]
+    draft = world.model.draft()
     wanted = [_reply_of(effect, draft) for _, effect in calls]
     if any(key not in draft.keys and key not in world.model.keys for key in draft.changes):
+        world.select(0)
         return  # Whether creating and then deleting a key counts as a change depends on the other commands.
     world.note(*requests)
     replies = send(requests)
+    world.select(0)
     if not isinstance(replies, list):
         raise Mismatch(f"the node answers {replies!r}")
-    expect([Failed if str(reply).startswith(("-ERR", "-WRONGTYPE")) else reply for reply in replies], wanted)
+    expect(_with_failures(replies), wanted)
     for key, item in draft.keys.items():
         if item.kind and key in draft.changes:  # The rest of a summary is random, so it is taken from the node.
             summary = world.client.get(key) or b"{}"
@@ -475,12 +485,13 @@ def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> No
 
 @write(10)
 def redis_command(world: World) -> None:
-    _redis(world, 1, world.redis.ask_all)
+    _redis(world, 1, world.redis.ask_all, import_part)
 
 
 @write(7)
 def multi(world: World) -> None:
-    _redis(world, world.random.randint(1, 5), lambda calls: world.redis.ask_all([("MULTI",), *calls, ("EXEC",)])[-1])
+    count = world.random.randint(1, 5)
+    _redis(world, count, lambda calls: world.redis.ask_all([("MULTI",), *calls, ("EXEC",)])[-1], import_part)
 
 
 @write(7)
