@@ -64,7 +64,8 @@ class World:
         self.counts: Counter[str] = Counter()
         history_revisions, is_native = self.pick((3, 6, 12, 40)), self.chance(0.5)
         self.note(f"history_revisions={history_revisions}, the client uses {'both ports' if is_native else 'HTTP'}")
-        if self.chance(0.5):
+        self.has_small_pages = self.chance(0.5)
+        if self.has_small_pages:
             self.note("the client asks for pages of two rows")
             stack.enter_context(patch("vaultdb.client._core.ranges._PAGE_KEYS_MAX", 2))
             stack.enter_context(patch("vaultdb.client._core.history._PAGE_ROWS", 2))

@@ -264,7 +264,12 @@ def trim(world: World) -> None:
             world.client.trim(TAPE, through=through)
         return
     last = model.last_number if force else min(int(model.keys[POSITION].value), max(model.last_number - 1, 0))
-    expect(world.client.trim(TAPE, through=through, force=force), model.delete(ENTRIES[: min(through, last)]))
+    keys = [key for key in ENTRIES[: min(through, last)] if key in model.keys]
+    expect(world.client.trim(TAPE, through=through, force=force), len(keys))
+    page_keys = 2 if world.has_small_pages else len(ENTRIES)
+    for start in range(0, len(keys), page_keys):  # Each page takes a revision.
+        model.delete(keys[start : start + page_keys])
+        model.end_step()
 
 
 def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:
