@@ -39,6 +39,7 @@ _UNFLUSHED = {"storage.flush_interval_ms": "3600000"}
 _IDEMPOTENT_WRITE = {"key": "released-once", "method": "PUT", "path": "/key/once", "body": "1"}
 _HUMAN_READABLE = {"cluster.toml", "launcher.log", "monitor.log", *(f"node{node}.log" for node in range(NODES))}
 _ROCKSDB_LOG = "LOG"
+_MONITOR_JOURNAL = "history.sqlite-"  # The advice in its findings contains paths of the recording machine.
 _DAY_MS = 86_400_000
 
 
@@ -172,5 +173,5 @@ def _done(reply: HttpReply) -> HttpReply:
 def pack(directory: Path, archive: Path, name: str) -> None:
     with tarfile.open(archive, "w:xz") as tar:
         for path in (directory, *sorted(directory.rglob("*"))):
-            if path.name not in _HUMAN_READABLE and not path.name.startswith(_ROCKSDB_LOG):
+            if path.name not in _HUMAN_READABLE and not path.name.startswith((_ROCKSDB_LOG, _MONITOR_JOURNAL)):
                 tar.add(path, Path(name) / path.relative_to(directory), recursive=False)
