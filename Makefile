@@ -19,17 +19,16 @@ help: ## list these targets
 	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
 	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
-# `test` takes about five minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` and
+# `test` takes about three minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` and
 # `test-release` share the tests with the marker `long`; tests/conftest.py says which those are.
 # There are more workers than cores, because many tests wait for real processes. With still more, the nodes of the long
 # tests would get too little processor time to meet their deadlines. Bytecode is cached even if the environment disables
 # that, or every new process would compile what it imports.
+WORKERS ?= 3
 PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-test: WORKERS ?= 4
 test: $(VENV)/dev.stamp ## run the quick tests, including real clusters
 	$(PYTEST) -m "not long"
 
-test-long test-release: WORKERS ?= 3
 test-long: tools ## run the long tests of real clusters, security, the browser and earlier releases (root)
 	$(PYTEST) -m "long and not release"
 

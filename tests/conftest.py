@@ -3,6 +3,8 @@
 - Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
   starting a cluster of its own does. `make test` runs all the others. `_RELEASE_TESTS` lists the long tests that only
   `make test-release` runs.
+- Mark the parameters that only repeat a check, such as seeds, with `repeats` (repetitions.py). If a test repeats in a
+  loop, multiply the count by the fixture `effort`. `make test` then runs a part, and `make test-long` the full amount.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
   do not assert how long something takes. If something must not expire early, give it a timeout that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot tolerate one must wait until the cluster is
@@ -17,6 +19,8 @@ from __future__ import annotations
 import contextlib
 import gc
 import importlib
+import inspect
+import math
 import multiprocessing
 import os
 import signal
@@ -25,11 +29,14 @@ from collections.abc import Generator, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
 import hypothesis
 import pytest
+from xdist.scheduler import LoadFileScheduling
 
 from tests import fork_server, time_slices
+from tests.repetitions import repetitions
 from vaultdb.config import LoggingSettings, load
 from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
@@ -70,7 +77,11 @@ _CHUNK_SIZES = (
 )
 _WAITING_SHARE = 0.8
 """The files that wait for real processes are spread over this first part of the queue."""
+_SHARING_FOLDERS = ("tests/api/resp/", "tests/client/")
+_QUICK_EFFORT = 0.2
 
+# By default, the collector runs after every 700 allocations, which takes a noticeable part of the tests' time.
+gc.set_threshold(20_000)
 # A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.
 os.register_at_fork(after_in_child=gc.freeze)
 
@@ -133,8 +144,41 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker("long")
         if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or item.nodeid.startswith(_RELEASE_TESTS)):
             item.add_marker("release")
+    # These come after `release`, so that `make test-long` runs them in every folder.
+    full = [item for item in items if hasattr(item, "callspec") and item.callspec.params.get("effort") == 1]
+    for item in (*full, *repetitions(items)):
+        item.add_marker("long")
     yield
     items[:] = _scheduled(items)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run a quick test that uses `effort` twice. Property tests use it without asking, except for methods,
+    which Hypothesis refuses to run on two instances.
+    """
+    test = metafunc.definition
+    if not test.get_closest_marker("long") and _LONG_FIXTURES.isdisjoint(metafunc.fixturenames):
+        is_property_test = metafunc.cls is None and hypothesis.is_hypothesis_test(metafunc.function)
+        if is_property_test or "effort" in inspect.signature(metafunc.function).parameters:
+            metafunc.parametrize("effort", [_QUICK_EFFORT, 1], ids=["quick", "full"], indirect=True)
+
+
+def pytest_runtest_teardown() -> None:
+    """Collect the test's recent garbage, so that its finalizers do not warn or log during another test."""
+    gc.collect(0)
+
+
+class _QuickScheduling(LoadFileScheduling):  # type: ignore[misc]
+    """Gives each of `_SHARING_FOLDERS` to one worker, so that its node starts once instead of once per file."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        return next(filter(nodeid.startswith, _SHARING_FOLDERS), nodeid.partition("::")[0])
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> _QuickScheduling | None:
+    is_quick_run = config.option.dist == "loadfile" and config.option.markexpr == "not long"
+    return _QuickScheduling(config, log) if is_quick_run else None
 
 
 def _scheduled(items: list[pytest.Item]) -> list[pytest.Item]:
@@ -197,6 +241,18 @@ def _counted_time_slices() -> Iterator[None]:
 def _quiet_logs() -> None:
     """Log only warnings and errors, so that the output of a failing test is relevant to the failure."""
     logs.configure(LoggingSettings(level="warning", format="console"))
+
+
+@pytest.fixture(autouse=True)
+def effort(request: pytest.FixtureRequest) -> Iterator[float]:
+    """The share of its repetitions that a test makes. It is applied to the examples of a property test."""
+    share = getattr(request, "param", 1)
+    with pytest.MonkeyPatch.context() as patch:
+        if share < 1 and hypothesis.is_hypothesis_test(request.function):
+            full = request.function._hypothesis_internal_use_settings
+            reduced = hypothesis.settings(full, max_examples=math.ceil(full.max_examples * share))
+            patch.setattr(request.function, "_hypothesis_internal_use_settings", reduced)
+        yield share
 
 
 @pytest.fixture(autouse=True)

@@ -21,10 +21,12 @@ test never waits for the full time.
 def wait_until(condition: Callable[[], object], what: str, seconds: float = PATIENCE_S) -> None:
     """Wait until `condition` is true. If that takes longer than `seconds`, fail the test with the message `what`."""
     deadline_ns = clock.deadline_after_ms(seconds * 1000)
+    pause_ms = 5.0
     while not condition():
         if clock.ms_until(deadline_ns) <= 0:
             pytest.fail(f"not within {seconds} s: {what}")
-        clock.sleep_ms(5)
+        clock.sleep_ms(pause_ms)
+        pause_ms = min(pause_ms * 1.1, 25)
 
 
 def set_the_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:

@@ -57,6 +57,7 @@ def test_a_backup_is_a_tar_that_begins_with_its_manifest(frontend: Frontend, tmp
     assert (manifest.index, manifest.revision, manifest.clock_ms) == (2, 1, 9)
 
 
+@pytest.mark.repeats("fake_frontend")
 @pytest.mark.parametrize("size_bytes", [1, 511, 512, 513, backups.CHUNK_BYTES, backups.CHUNK_BYTES + 1])
 def test_files_of_every_size_are_padded_right(fake_frontend: Frontend, size_bytes: int) -> None:
     fake_frontend.backends.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}

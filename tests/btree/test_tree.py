@@ -33,6 +33,7 @@ def change_map(rng, tree, model):
     model[:] = sorted(mapping.items())
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("change", [change_list, change_map])
 def test_random_changes_match_a_model(monkeypatch, change, seed):

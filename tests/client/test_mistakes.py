@@ -287,6 +287,7 @@ TABLE = {
 }  # fmt: skip
 
 
+@pytest.mark.repeats("kind", "expected")
 @pytest.mark.parametrize(
     ("kind", "subject_type", "mistake", "expected"),
     [

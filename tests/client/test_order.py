@@ -139,6 +139,7 @@ async def expect_value(client: AsyncClient[bytes], write: str, value: bytes) -> 
     assert (found and found.strip()) == (None if write in ("delete", "prefix", "range") else value)
 
 
+@pytest.mark.repeats("second")
 @pytest.mark.parametrize(("first", "second"), PAIRS)
 def test_a_retry_is_not_overtaken(memory: str, first: str, second: str) -> None:
     """Catches: after the leader was killed, a retried write overwrote a newer value of the same key."""
@@ -188,6 +189,7 @@ async def abandon_behind_a_slow_write(
     await expect_value(client, second, b"2")
 
 
+@pytest.mark.repeats("second")
 @pytest.mark.parametrize(("first", "second"), PAIRS)
 def test_an_undecided_write_never_follows_a_later_one(memory: str, first: str, second: str) -> None:
     play(memory, lambda client, network: abandon_behind_a_slow_write(client, network, first, second))
@@ -293,6 +295,7 @@ def test_a_write_that_times_out_or_is_cancelled_while_it_waits_is_never_sent(mem
     play(memory, scenario)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_a_feed_keeps_its_order_on_a_bad_network(memory: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Small windows make the client use several sessions."""

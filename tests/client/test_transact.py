@@ -287,6 +287,7 @@ def test_the_tasks_of_one_client_take_turns_even_if_some_are_cancelled(memory_no
     assert len(runs) <= 200
 
 
+@pytest.mark.repeats("clients")
 @pytest.mark.parametrize("clients", [1, 8])
 def test_eight_threads_on_one_key_lose_no_update(address: str, clients: int) -> None:
     def add(tx: Transaction[Any]) -> Any:

@@ -227,7 +227,7 @@ class Member:
         if peer not in self.addresses or peer >= len(self.cluster.members):
             return ()
         me = self.cluster.members[peer].node.me
-        return tuple(found for found in self.addresses[peer] if found == PeerAddress(me.host, me.peer_port))
+        return tuple([found for found in self.addresses[peer] if found == (me.host, me.peer_port)])
 
     def shown_index(self) -> int | None:
         """Return the read index that the api gets from the lease in shared memory, or None if there is no lease."""
@@ -385,6 +385,7 @@ class Cluster:
                 member.driver.advance_ticks(ms // 10)
                 member.turn()
         for _ in range(6):
+            was_idle = self._is_idle()
             packets, self.network = self.network, []
             for src, dst, frame in packets:
                 is_lost = self.is_cut(src, dst) or self.rng.random() < loss
@@ -393,6 +394,11 @@ class Cluster:
             for member in self.members:
                 member.sync()
                 member.turn()
+            if was_idle and self._is_idle():
+                break
+
+    def _is_idle(self) -> bool:
+        return not self.network and not any(member.is_up and member.writes for member in self.members)
 
     def is_cut(self, src: NodeId, dst: NodeId) -> bool:
         return bool({src, dst} & self.isolated)

@@ -192,6 +192,7 @@ def wake_after_election(cluster: Cluster) -> tuple[Member, Member, list[tuple[in
     raise AssertionError("the proposal was not sent to the next leader")
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(6))
 def test_a_leader_that_slept_through_its_term_refuses_in_the_term_of_the_forward(tmp_path: Path, seed: int) -> None:
     """The old leader reads a forward of its old term and messages of the new term in the same iteration.

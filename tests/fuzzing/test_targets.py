@@ -35,10 +35,11 @@ GROWTH_MAX = 2 * MANY // FEW
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.long if name in SLOW else ()) for name in sorted(TARGETS)]
 )
-def test_no_input_violates_an_invariant(name: str) -> None:
+def test_no_input_violates_an_invariant(name: str, effort: float) -> None:
     target = TARGETS[name]
     rng = random.Random(1)
-    edited_ones = (mutate(rng, target.seeds, (*SPECIAL_BYTES, *target.words)) for _ in range(INPUTS * target.weight))
+    inputs = round(INPUTS * target.weight * effort)
+    edited_ones = (mutate(rng, target.seeds, (*SPECIAL_BYTES, *target.words)) for _ in range(inputs))
     for data in chain(target.seeds, chain.from_iterable(map(structural_mutations, target.seeds)), edited_ones):
         try:
             target.check(data)

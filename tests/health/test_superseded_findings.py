@@ -94,6 +94,7 @@ class Observer:
         return begun, ended
 
 
+@pytest.mark.repeats("milder")
 @pytest.mark.parametrize(("worse", "milder"), PAIRS, ids=lambda one: one[0])
 def test_a_replaced_finding_stays_open(worse: tuple[str, State], milder: tuple[str, State]) -> None:
     observer = Observer()

@@ -57,6 +57,7 @@ class Client:
         return self.random.choice([b"f", b"f", b"f", b"f", b"f", b"f", b"g", b""]) * 16
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(20))
 def test_the_session_cache_does_not_change_results(seed: int) -> None:
     """Planted bugs: the window does not advance; a sequence number is treated as new after a higher one; a use of the

@@ -379,17 +379,17 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "BLIND_DELETES_MAX", 1)
 
 
-@pytest.mark.parametrize("examples", [25, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [6, pytest.param(200, marks=pytest.mark.long)])
 def test_replicas_agree_with_the_model_and_each_other(examples: int) -> None:
     _run(Replicas, examples)
 
 
-@pytest.mark.parametrize("examples", [25, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [6, pytest.param(200, marks=pytest.mark.long)])
 def test_replicas_agree_with_the_model_on_the_newest_commands(examples: int) -> None:
     _run(WithNewestCommands, examples)
 
 
-@pytest.mark.parametrize("examples", [10, pytest.param(60, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [4, pytest.param(60, marks=pytest.mark.long)])
 def test_replicas_agree_while_expiry_is_behind(monkeypatch: pytest.MonkeyPatch, examples: int) -> None:
     monkeypatch.setattr(limits, "EXPIRIES_PER_ENTRY", 2)
     _run(SlowExpiry, examples)

@@ -263,6 +263,7 @@ def test_get_revision_returns_the_revision_without_the_value(node: Node) -> None
     assert node.do(commands.txn([], reads), once=[0, b"key", bytes(16)])[3] == [True, [3] * 1_000]
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(20))
 def test_the_fast_path_for_many_puts_gives_the_same_result(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Promise: replicas with and without the fast path agree, including their bookkeeping rows and their history."""

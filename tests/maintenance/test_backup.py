@@ -749,6 +749,7 @@ def test_insufficient_space_is_detected_before_anything_is_created(original: Pat
     assert not config.data_path.exists()
 
 
+@pytest.mark.repeats("point")
 @pytest.mark.parametrize("point", ["restore.begun", "restore.made", "restore.placed"])
 def test_an_interrupted_restore_is_refused_wherever_it_is_found(original: Path, config: Config, point: str) -> None:
     """Promise: no node starts on a partly restored cluster. Otherwise, the empty nodes could elect a leader that lacks

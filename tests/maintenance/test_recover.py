@@ -305,6 +305,7 @@ def test_a_cluster_that_works_is_not_recovered(
     assert recover(config, config.node(3).data_dir).exit_code == 0, "an unrelated local cluster has these ports"
 
 
+@pytest.mark.repeats("status")
 @pytest.mark.parametrize("status", [401, 403, 429, 503])
 def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, running: FakeNode, status: int) -> None:
     """Planted bug: a node without a status is treated as lost."""
@@ -493,6 +494,7 @@ def test_a_joined_node_is_recovered_as_a_joined_node(config: Config, is_listed: 
     assert joined in discovery.with_joined(config).nodes, "its old data, which was moved aside, hides it from commands"
 
 
+@pytest.mark.repeats("release", quick=2)
 @pytest.mark.parametrize("release", RELEASES, ids=NAMES)
 def test_data_of_a_release_is_recovered(config: Config, release: Path, tmp_path: Path) -> None:
     """The nodes of that release were killed, so the newest writes are only in the log."""

@@ -9,12 +9,12 @@ import pytest
 from tests.model.run import NAMES, run
 
 
-def test_a_short_run_agrees_with_the_model() -> None:
-    run(seed=1, steps=120)
+def test_a_short_run_agrees_with_the_model(effort: float) -> None:
+    run(seed=1, steps=round(120 * effort))
 
 
-def test_a_short_run_with_collections_agrees_too() -> None:
-    assert run(seed=50, steps=80)["collection"] > 10
+def test_a_short_run_with_collections_agrees_too(effort: float) -> None:
+    assert run(seed=50, steps=round(80 * effort))["collection"] > 10 * effort
 
 
 @pytest.mark.long

@@ -91,7 +91,7 @@ def test_the_command_line_is_understood(unit: str, node: str, tmp_path: Path) ->
     missing = str(tmp_path / "production.toml")
     arguments = [missing if argument == "/etc/vaultdb/production.toml" else argument for argument in arguments]
     assert missing in arguments
-    command = [sys.executable, "-c", "from vaultdb.cli import main; main()", *arguments]
+    command = [sys.executable, "-m", "vaultdb.cli", *arguments]
     refused = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True)
     assert refused.returncode == USAGE
     assert refused.stderr == f"Error: {missing}: the file cannot be read: No such file or directory\n"

@@ -769,6 +769,7 @@ class TestJoint:
         assert leader in (3, 4)
         assert memberships(cluster, 3, 4) == {(0, 3, 4)}
 
+    @pytest.mark.repeats("step", quick=10)
     @pytest.mark.parametrize("step", range(60))
     def test_the_leader_crashes_at_each_step(self, step: int) -> None:
         """The leader crashes `step` message deliveries after proposing the change. Whichever node takes over, the

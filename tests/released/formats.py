@@ -36,7 +36,10 @@ def numbers_in(module: Path) -> set[int]:
     """Return the versions found in constants named VERSION or FORMATS_READ, in the "version" field of a dict literal,
     and in the phrase "format version N" in the first paragraph of the module's docstring.
     """
-    tree = ast.parse(module.read_text(encoding="utf-8"))
+    source = module.read_text(encoding="utf-8")
+    if not any(word in source for word in ("VERSION", "FORMATS_READ", _FIELD)):  # Parsing every module takes seconds.
+        return set()
+    tree = ast.parse(source)
     found = {int(number) for number in _FORMAT_VERSION.findall((ast.get_docstring(tree) or "").partition("\n\n")[0])}
     for node in ast.walk(tree):
         match node:

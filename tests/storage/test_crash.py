@@ -82,7 +82,7 @@ def new_model() -> tuple[StateMachine, MemoryStore]:
 
 
 @pytest.mark.system
-def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path) -> None:
+def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path, effort: float) -> None:
     """One database crashes eight times, and each run continues from the recovered state.
 
     Flushes happen constantly, triggered by time, by size and by RocksDB itself. Nothing that was reported as flushed is
@@ -92,7 +92,7 @@ def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path) -> 
     model = new_model()
     went_back = False
     for crash in range(8):
-        applied, flushed = run_until_killed(tmp_path / "db", source.randint(50, 2_500))
+        applied, flushed = run_until_killed(tmp_path / "db", source.randint(50, round(2_500 * effort)))
         assert (found := inconsistency(tmp_path / "db", model)) is None, f"after crash {crash}: {found}"
         back_at = model[1].position().applied_index
         assert back_at >= flushed, (

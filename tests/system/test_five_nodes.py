@@ -87,13 +87,13 @@ def test_quick_start_of_the_readme(cluster: LocalCluster) -> None:
     assert len(status["followers"]) == 4
 
 
-def test_a_write_is_seen_at_once_by_a_linearizable_read_on_every_node(cluster: LocalCluster) -> None:
+def test_a_write_is_seen_at_once_by_a_linearizable_read_on_every_node(cluster: LocalCluster, effort: float) -> None:
     """This checks that the components work together.
 
     It does not catch the planted bug of a node that skips the quorum round, because the race is too short with real
     processes. `test_c10_…` and `test_c11_…` in tests/raft/test_failures.py catch that.
     """
-    for number in range(60):
+    for number in range(round(60 * effort)):
         assert cluster.put(number % 5, "counter", str(number)).status == 200
         for node in range(5):
             assert cluster.get(node, "counter") == str(number)

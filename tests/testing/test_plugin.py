@@ -15,6 +15,8 @@ import pytest
 from requirements import environment
 from tests.documentation.pages import PROJECT, programs
 
+_WITHOUT_OTHER_PLUGINS = [f"-pno:{name}" for name in ("anyio", "hypothesispytest", "schemathesis", "xdist")]
+"""Importing these would take longer than the tests."""
 _PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "vaultdb.testing.plugin")
 
 
@@ -22,7 +24,9 @@ def outcome_of(directory: Path, *arguments: str) -> str:
     """Run pytest in `directory` and return its output. The directory is outside the project, so its settings do not
     apply.
     """
-    done = subprocess.run([*_PYTEST, *arguments], cwd=directory, capture_output=True, text=True)
+    done = subprocess.run(
+        [*_PYTEST, *_WITHOUT_OTHER_PLUGINS, *arguments], cwd=directory, capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -117,6 +121,7 @@ def test_clients_that_were_created_on_import_use_the_node_of_each_test(tmp_path:
     assert "3 passed" in outcome_of(tmp_path)
 
 
+@pytest.mark.repeats("arguments")
 @pytest.mark.parametrize("arguments", [[], ["-p", "vaultdb.testing.plugin"]])
 def test_the_environment_of_a_checkout_has_the_fixtures(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str]
@@ -130,4 +135,4 @@ def test_the_environment_of_a_checkout_has_the_fixtures(
     assert installed.entry_points.groups == {"pytest11"}
     (tmp_path / "test_vault.py").write_text("def test(vault):\n    assert vault.get('a') is None\n")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(site), str(PROJECT)]))
-    subprocess.run([sys.executable, "-m", "pytest", *arguments], cwd=tmp_path, check=True)
+    subprocess.run([sys.executable, "-m", "pytest", *_WITHOUT_OTHER_PLUGINS, *arguments], cwd=tmp_path, check=True)

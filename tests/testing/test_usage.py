@@ -79,6 +79,7 @@ def test_an_incomplete_sample_gives_lower_bounds(node: MemoryNode, large: Client
     assert large.usage("c/").accuracy == "exact"
 
 
+@pytest.mark.repeats("limit")
 @pytest.mark.parametrize("limit", [700, 1_000])
 def test_pages_by_name_list_every_entry_once(large: Client[str], limit: int) -> None:
     names, start = [], ""

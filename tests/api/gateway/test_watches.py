@@ -71,6 +71,7 @@ def check_chain(watcher: Watcher, position: int) -> None:
             reached = event.id
 
 
+@pytest.mark.repeats("back", quick=2)
 @pytest.mark.parametrize("back", [0, 1, 499, 500, 501, 3_000])
 def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
     """Promise: no change is missing, duplicated or out of order while a watch moves from history pages to the ring and
@@ -733,6 +734,7 @@ async def watch_at(node: RangeNode, position: int) -> Watcher:
     return Watcher(stream)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(20))
 def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
     """Promise: the index finds the same channels as a linear search."""

@@ -162,7 +162,7 @@ def check_both_ways(groups: list[list[Step]], has_tokens: bool) -> None:
         assert on_fast_path == in_flask
 
 
-@pytest.mark.parametrize("examples", [60, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [15, pytest.param(500, marks=pytest.mark.long)])
 def test_both_ways_respond_alike(examples: int) -> None:
     """An example has at most 20 requests, so that failed logins are never throttled, which depends on the time."""
 
@@ -174,6 +174,7 @@ def test_both_ways_respond_alike(examples: int) -> None:
     check()
 
 
+@pytest.mark.repeats("route", quick=2)
 @pytest.mark.parametrize("route", ROUTES)
 def test_both_ways_treat_each_header_alike(route: str) -> None:
     """Random requests seldom combine a header with a key and a token for which it matters."""

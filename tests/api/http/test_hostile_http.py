@@ -283,6 +283,7 @@ def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer,
     wait_until(lambda: server.request("GET", "/health/live").status == 200, "room comes back")
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_garbage_bytes(server: ApiServer, seed: int) -> None:
     """Promise: random and mutated requests never crash the server or cause an internal error."""

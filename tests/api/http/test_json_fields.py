@@ -158,6 +158,7 @@ LARGEST = {
 }
 
 
+@pytest.mark.repeats("target")
 @pytest.mark.parametrize("target", LARGEST)
 @pytest.mark.parametrize(
     ("head", "item"),

@@ -70,7 +70,7 @@ def server(fast_path: Any) -> Iterator[ApiServer]:
 @pytest.mark.system
 @pytest.mark.usefixtures("backends")
 @pytest.mark.parametrize(("path", "method"), OPERATIONS)
-@pytest.mark.parametrize("examples", [3, pytest.param(25, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [1, pytest.param(25, marks=pytest.mark.long)])
 def test_the_server_is_as_described(server: ApiServer, path: str, method: str, examples: int) -> None:
     operation = SCHEMA[path][method]
 

@@ -60,6 +60,7 @@ class TestPages:
         assert reply.headers["vaultdb-consistency"] == "linearizable"
         assert reply.headers["vaultdb-staleness-ms"] == "0"
 
+    @pytest.mark.repeats("limit", "reverse")
     @pytest.mark.parametrize("query", ["prefix=k", "start=k&end=l", "start=k", "", "prefix="])
     @pytest.mark.parametrize("limit", [pytest.param(1, marks=pytest.mark.long), 7, 150, 10_000])
     @pytest.mark.parametrize("reverse", [False, True])

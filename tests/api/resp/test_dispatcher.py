@@ -226,6 +226,7 @@ def test_reads_continue_after_a_partial_result_or_a_forbidden_key() -> None:
     scenario(run)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 20))])
 def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
     """Promise: batching does not change any reply. Planted bugs: caching the value of a replayed write; caching the

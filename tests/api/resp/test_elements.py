@@ -66,12 +66,17 @@ def test_an_export_is_imported_unchanged(node, wire, tmp_path):
 
 def test_an_export_shows_one_revision(node, wire):
     """The first key fills the socket's buffers, so the node reads the second only after it has changed."""
+
+    def views():
+        return node.full_status(0)["storage"]["scans"]["views"]
+
+    others = views()  # Unfinished scans of other tests keep their views until they time out.
     wire.ask_all([*[("RPUSH", "x:a", "v" * 2**20)] * 12, ("RPUSH", "x:b", *range(3_000))])
     with closing(TransferStore([("127.0.0.1", node.base_port)], timeout_s=PATIENCE_S, retry_timeout_s=0)) as store:
         _, rows = store.scan_with_parts("__redis_db3__/x:", ttls=False)
         wire.ask_all([("LPOP", "x:b", 2_000), ("DEL", "x:a", "x:b")])
         assert [len(json.loads(part)["elements"]) for _, part in rows] == [1] * 12 + [3_000]
-    wait_until(lambda: not node.request(0, "GET", "/status").json["storage"]["scans"]["views"], "the view is released")
+    wait_until(lambda: views() <= others, "the view is released")
 
 
 def test_parts_that_are_sent_again_are_written_once(node):

@@ -202,6 +202,7 @@ async def test_a_handler_runs_once_in_bounded_memory_however_many_pages_it_misse
     assert 0 < len(pages.CACHE._pages) < 20
 
 
+@pytest.mark.repeats("read")
 @pytest.mark.parametrize("read", [("LRANGE", "l", 0, -1), ("EVAL_RO", "return redis.call('LRANGE', 'l', 0, -1)", 0)])
 @with_list
 async def test_a_long_read_finishes_beside_a_writer(port, monkeypatch, read):
@@ -253,6 +254,7 @@ async def test_a_resent_pop_is_not_repeated_after_a_restart_of_its_attempt(port,
     assert await port.ask_all(request, ("LLEN", "l")) == [ITEMS[0], len(ITEMS) - 1]
 
 
+@pytest.mark.repeats("step")
 @pytest.mark.parametrize("step", range(4))
 @pytest.mark.parametrize("fault", ["conflict", "delete", "lost", "late"])
 @with_list

@@ -23,6 +23,7 @@ def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
     return requests, "unfinished" if reader.unfinished_bytes else ""
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_requests_can_be_split_at_any_byte(seed: int) -> None:
     """Some values look like headers of oversized arrays. Such bytes must be rejected only outside a value."""
@@ -36,6 +37,7 @@ def test_requests_can_be_split_at_any_byte(seed: int) -> None:
         assert read(*pieces) == (requests, ""), pieces
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_the_fast_path_for_gets_agrees_with_the_parser(seed: int) -> None:
     """Promise: the fast path accepts only bytes that the parser would read as the same GETs."""
@@ -60,6 +62,7 @@ def test_the_fast_path_for_gets_agrees_with_the_parser(seed: int) -> None:
 PING = encoded("PING")
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
     """Promise: this works as in Redis, however the bytes are split. `redis-cli --pipe` ends its input with an empty

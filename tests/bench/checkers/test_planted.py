@@ -37,6 +37,7 @@ def violations_of(history: RandomHistory, lock_holds: list[LockHold] | None = No
     return check_history(history.operations, [trace], lock_holds or [], LATE_NS_MAX)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(20))
 def test_correct_histories_pass(seed: int) -> None:
     assert violations_of(RandomHistory(seed, 300, unknown=0.1)) == []
@@ -253,6 +254,7 @@ def planted(fault: PlantedBug, seed: int) -> RandomHistory:
     return next(history for history in histories if history.fault is None)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
 def test_planted_faults_are_found(fault: PlantedBug, seed: int) -> None:

@@ -8,6 +8,7 @@ from bench.checkers.revisions import check
 from tests.bench.checkers.store import RandomHistory
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(30))
 def test_correct_histories_pass(seed: int) -> None:
     history = RandomHistory(seed, operations=200, unknown=0.1)

@@ -62,6 +62,7 @@ def test_overlapping_operations_of_a_client_get_separate_rows() -> None:
     assert render(ConsistencyViolation("lost", spans)) == LANES
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(5))
 def test_irrelevant_operations_are_left_out(seed: int) -> None:
     operations = random_history(random.Random(seed), operations=100, clients=5)

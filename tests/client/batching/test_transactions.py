@@ -44,6 +44,7 @@ def refuse_like_an_earlier_release(request: Request) -> None:
         raise error
 
 
+@pytest.mark.repeats("is_native")
 @on_both_ports
 def test_a_burst_of_bookings_shares_requests_and_survives_lost_replies(address: str, is_native: bool) -> None:
     async def scenario(client: AsyncClient[bytes], network: Network) -> None:

@@ -65,6 +65,7 @@ WRITES: dict[str, Callable[[int, str], WriteRequest]] = {
 """Each function builds a request from the revision of the key "old" and a lease id."""
 
 
+@pytest.mark.repeats("is_http_first")
 @pytest.mark.parametrize("is_http_first", [True, False])
 @pytest.mark.parametrize("name", WRITES)
 def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first: bool) -> None:

@@ -306,6 +306,7 @@ def test_a_torn_tail_with_a_hole_is_cut(tmp_path: Path) -> None:
     harness.close()
 
 
+@pytest.mark.repeats("step")
 @pytest.mark.parametrize("step", [1, 7])
 def test_damage_in_durable_data_is_refused(tmp_path: Path, step: int) -> None:
     """A flipped byte in any record is detected, and never skipped.

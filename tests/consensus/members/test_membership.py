@@ -680,6 +680,7 @@ def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: C
     assert 3 in leader.raft.membership.voters
 
 
+@pytest.mark.repeats("restarts")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_voter_that_missed_the_change_votes_for_a_new_member(cluster: Cluster, restarts: bool) -> None:
     """Node 1 is partitioned while node 3 is added and node 0 is removed. Then nodes 0 and 2 die. {1, 3} is a quorum of

@@ -173,11 +173,11 @@ def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path:
     check(found)
 
 
-def test_files_cut_short_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path) -> None:
+def test_files_cut_short_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path, effort: float) -> None:
     source = random.Random(2)
     found: Counter[tuple[str, str]] = Counter()
     manifest = next(file for file in sample.files if file.name.startswith("MANIFEST"))
-    for number in range(CUTS):
+    for number in range(round(CUTS * effort)):
         file = manifest if number % 3 == 0 else source.choice(sample.files)
         directory = sample.copy(tmp_path / "db", file)
         os.truncate(directory / file.name, random_offset(source, file))

@@ -119,6 +119,7 @@ def test_entries_that_change_nothing_leave_it_alone(engine: Engine) -> None:
     assert everything(engine, 1) == expected(1, 10)
 
 
+@pytest.mark.repeats("per_write")
 @pytest.mark.parametrize("per_write", [1, 7, 30])
 def test_it_is_trimmed_to_its_revisions_by_whole_rows(tmp_path: Path, per_write: int) -> None:
     """Planted bug: the history is trimmed past the oldest revision that it reports, so a watch that resumes there

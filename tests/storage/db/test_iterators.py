@@ -195,6 +195,7 @@ def test_a_view_keeps_its_upper_bound_alive(engine: Engine) -> None:
         assert view.take_keys(*data_range(b"", b""), 10) == ([DATA + b"a"], True)
 
 
+@pytest.mark.repeats("skipped_max", "ranges_max")
 @pytest.mark.parametrize(("skipped_max", "ranges_max"), [(1, 100), (2, 4), (5, 8), (12, 100)])
 def test_reads_of_new_and_old_views_match_a_dictionary(
     engine: Engine, monkeypatch: pytest.MonkeyPatch, skipped_max: int, ranges_max: int

@@ -33,6 +33,7 @@ def pages(harness: HistoryHarness, prefix: bytes, revision: int, rows_max: int) 
         start = result.next
 
 
+@pytest.mark.repeats("filled", "rows_examined", "rows_max")
 @pytest.mark.parametrize("rows_max", [pytest.param(1, marks=pytest.mark.long), 3, 1_000])
 @pytest.mark.parametrize("rows_examined", [2, 10_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])

@@ -224,6 +224,7 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     node.check()
 
 
+@pytest.mark.repeats("limit")
 @pytest.mark.parametrize("slice_rows", [2, *(pytest.param(rows, marks=pytest.mark.long) for rows in (1, 3, 7))])
 @pytest.mark.parametrize(
     "limit", [{"count": 2}, {"age_ms": 5 * MINUTE_MS}, {"age_ms": 5 * MINUTE_MS, "count": 4}], ids=str
@@ -247,6 +248,7 @@ def test_the_past_is_right_in_the_middle_of_a_pass(
     assert (b"ab" in kept) == ("age_ms" not in limit)
 
 
+@pytest.mark.repeats("limit")
 @pytest.mark.parametrize("limit", [{"count": 10}, {"age_ms": 10_000}], ids=str)
 def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int]

@@ -144,6 +144,7 @@ def _changes(harness: HistoryHarness, key: bytes, revision: int) -> bool:
     return any(key in event[2][::2] for event in harness.engine.history.read(revision, 1))
 
 
+@pytest.mark.repeats("filled")
 def test_a_value_is_read_correctly_at_every_retained_revision(filled: HistoryHarness) -> None:
     """Planted bugs: the first change at or after the revision is returned; a deleted key is returned with its last
     value.
@@ -200,6 +201,7 @@ def test_after_a_restore_only_the_new_history_is_returned(harness: HistoryHarnes
         assert (result.oldest, result.rows) == (restored + 1, [])
 
 
+@pytest.mark.repeats("rows_max")
 @pytest.mark.parametrize("rows_max", [1, 2, 1_000])
 def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_max: int) -> None:
     """Planted bug: the row that did not fit into a page is missing from the next one."""
@@ -222,6 +224,7 @@ def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_ma
         assert found == expected
 
 
+@pytest.mark.repeats("filled", "rows_max")
 @pytest.mark.parametrize("rows_max", [1, 3, 1_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"b", b"c\xff", b"none"])
 def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, prefix: bytes, rows_max: int) -> None:

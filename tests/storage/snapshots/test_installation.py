@@ -105,6 +105,7 @@ def test_a_state_that_is_not_ahead_changes_nothing(node: StorageNode, index: int
     assert node.api.values(node.api.read(b"nothing")) == [RECEIVED_INDEX, node.api.status()["revision"], [None]]
 
 
+@pytest.mark.repeats("step", quick=2)
 @pytest.mark.system
 @pytest.mark.parametrize("step", STEPS)
 def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(

@@ -222,6 +222,7 @@ COUNT = 800
 LOOP = f"local n = 0 for i = 0, {COUNT - 1} do %s end return n"
 
 
+@pytest.mark.repeats("script", "runs_max", "trips_max", quick=2)
 @pytest.mark.parametrize(
     ("script", "runs_max", "trips_max"),
     [
@@ -282,6 +283,7 @@ class TransferringNode(LoopNode):
         super().execute_read(keys, level, callback)
 
 
+@pytest.mark.repeats("database", "command")
 @pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
 @pytest.mark.parametrize("database", [0, 2])
 @pytest.mark.parametrize("ending", ["", "while n ~= 20 do end"])

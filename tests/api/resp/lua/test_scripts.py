@@ -174,6 +174,7 @@ HARMFUL = {
 }
 
 
+@pytest.mark.repeats("script", quick=3)
 @pytest.mark.parametrize("script", HARMFUL)
 def test_a_harmful_script_costs_its_own_caller_an_error(node: LocalCluster, script: str) -> None:
     """The scripts queued behind it are executed. The harmful one has no effect."""

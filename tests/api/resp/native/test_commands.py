@@ -127,6 +127,7 @@ def test_a_transaction_takes_one_of_its_branches() -> None:
     scenario(run)
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(4))
 def test_many_puts_are_parsed_together_as_one_by_one(seed: int) -> None:
     rng = random.Random(seed)
