@@ -35,6 +35,17 @@ def test_no_link_leaves_the_site() -> None:
             assert normpath(join(dirname(page), target)) in files, f"{page} links to {target}"
 
 
+def test_bars_in_code_lose_their_backslashes() -> None:
+    assert b"[TTL ms | LEASE lease]" in website.files()["docs/developing/protocol.md"]
+
+
+def test_the_reference_shows_only_public_constructors() -> None:
+    page = website.files()["reference/vaultdb.client.md"].decode()
+    hidden = set(re.findall(r"(\w+)\n.*'merge_init_into_class': False", page))
+    assert hidden >= {"Lock", "Feed"}
+    assert hidden.isdisjoint({"Client", "Key", "Codec", "Bounded"})
+
+
 def test_every_public_class_and_method_has_a_docstring() -> None:
     assert [one.__qualname__ for one in (*CLASSES, *public_methods()) if not one.__doc__] == []
 

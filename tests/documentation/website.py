@@ -7,6 +7,7 @@ leads to a listing, which the search ignores.
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import re
 import shutil
@@ -24,7 +25,6 @@ MODULES = {"vaultdb/client/__init__.py": client, "vaultdb/errors.py": errors, "v
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 """Matches the path of a relative link."""
 _IMAGES = (".png", ".svg")
-_ERROR_OPTIONS = "    options: {inherited_members: false, show_labels: false}\n"
 _UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
 
 
@@ -33,6 +33,15 @@ def public_names(module: ModuleType) -> list[str]:
     if module is errors:
         return [name for name, one in vars(errors).items() if inspect.isclass(one) and issubclass(one, Exception)]
     return sorted(module.__all__, key=lambda name: (name != "Client", name.startswith("Async"), name.isupper(), name))
+
+
+def _entry(module: ModuleType, name: str) -> str:
+    """Return the directive for one name. A constructor without a docstring is internal, so it is left out."""
+    one = getattr(module, name)
+    options = {"inherited_members": False, "show_labels": False} if module is errors else {}
+    if inspect.isclass(one) and not dataclasses.is_dataclass(one) and not one.__init__.__doc__:
+        options["merge_init_into_class"] = False
+    return f"::: {module.__name__}.{name}\n    options: {options}\n"
 
 
 def _site_path(path: str) -> str:
@@ -51,12 +60,13 @@ def _page(path: str, linked: list[str]) -> str:
 
     source = PROJECT / path
     if module := MODULES.get(path):
-        options = _ERROR_OPTIONS if module is errors else ""
-        entries = (f"::: {module.__name__}.{name}\n{options}" for name in public_names(module))
+        entries = (_entry(module, name) for name in public_names(module))
         return "\n".join((f"# {module.__name__}\n", *entries))
     if source.suffix == ".md":
         # Python-Markdown would take the usage `[NODE] [DURATION]` for a link.
         text = re.sub(r"<code>.*?</code>", lambda found: found[0].replace("[", "&#91;"), text_of(path))
+        # In a table, GitHub needs a backslash before a bar in code, but Python-Markdown would show it.
+        text = re.sub(r"`[^`\n]*`", lambda found: found[0].replace("\\|", "|"), text)
         return LINK.sub(lambda found: link(join(dirname(path), found[0])), text)
     if source.is_dir():
         names = sorted(file.name for file in source.glob("[!._]*"))

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from vaultdb.client.changes import AsyncChangeIterator, ChangeIterator, TextFile
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
     from vaultdb.client.consumers import AsyncConsumer, BaseConsumer, Consumer, Through
+    from vaultdb.client.environment import CertFiles
     from vaultdb.client.expressions import Key, Operand
     from vaultdb.client.feeds import AsyncFeed, Feed
     from vaultdb.client.locks import Lease, Lock, OnLost
@@ -77,6 +78,7 @@ __all__ = [
     "BaseConsumer",
     "BatchBuilder",
     "Bounded",
+    "CertFiles",
     "Change",
     "ChangeIterator",
     "Client",
@@ -127,6 +129,7 @@ _MODULES = {
     "changes": ("AsyncChangeIterator", "ChangeIterator", "TextFile"),
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
     "consumers": ("AsyncConsumer", "BaseConsumer", "Consumer", "Through"),
+    "environment": ("CertFiles",),
     "expressions": ("Key", "Operand"),
     "feeds": ("AsyncFeed", "Feed"),
     "locks": ("Lease", "Lock", "OnLost"),
