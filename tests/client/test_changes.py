@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import timedelta
 from http.client import HTTPConnection, IncompleteRead
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -245,14 +244,10 @@ def test_a_preview_warns_of_keys_that_had_a_ttl(node: ListeningNode, vault: Clie
     assert run("revert", "r/", "--to", str(start_revision), "--yes").stderr.count("will never expire") == 3
 
 
-def test_the_programs_of_the_documentation(
-    vault: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
+def test_the_programs_of_the_documentation(vault: Client[bytes]) -> None:
     for value in (b"500", b"900", b"500"):
         vault.put("risk/AAPL", value)
     for block in blocks("docs/developing/history.md"):
         if block.language == "python":
             exec(block.text, {})
-    assert len((tmp_path / "audit.csv").read_text(encoding="utf-8").splitlines()) == 4
     assert [one.value for one in vault.changes("risk/", from_revision=4)] == [b"900", b"500"]

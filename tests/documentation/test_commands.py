@@ -61,12 +61,9 @@ ELSEWHERE = {
         ("packaging/test_package.py", "test_three_secure_hosts_set_up_as_documented"),
     ),
     "import pytest\n": ("testing/test_plugin.py", "test_the_tests_of_the_documentation_pass"),
-    **dict.fromkeys(
-        (
-            'from vaultdb import Client\n\nwith Client() as client, open("audit.csv"',
-            "from vaultdb import Client\n\nwith Client() as client:\n    preview",
-        ),
-        ("client/test_changes.py", "test_the_programs_of_the_documentation"),
+    "from vaultdb import Client\n\nwith Client() as client:\n    preview": (
+        "client/test_changes.py",
+        "test_the_programs_of_the_documentation",
     ),
     "import redis\n": ("api/resp/test_redis_py.py", "test_the_programs_of_the_documentation"),
     **dict.fromkeys(

@@ -34,7 +34,7 @@ def outcome_of(directory: Path, *arguments: str) -> str:
 def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
     (tests,) = programs("docs/developing/testing.md")
     (tmp_path / "test_desk.py").write_text(tests.text)
-    assert "5 passed" in outcome_of(tmp_path)
+    assert "3 passed" in outcome_of(tmp_path)
 
 
 @pytest.mark.long

@@ -244,7 +244,7 @@ class ApiSettings:
     """Further host names that browsers may use for the nodes and the monitor if the cluster has no tokens."""
     shared_memory_reads: bool = True
     """Whether the api process reads the cache, the lease and the state of the tokens from shared memory. If not, it
-    asks the other processes for every read, which costs about ten times the CPU time.
+    asks the other processes for every read, which costs much more CPU time.
     """
     json_hash_bytes_max: Annotated[int, Field(ge=0, le=limits.VALUE_BYTES_MAX)] = limits.VALUE_BYTES_MAX
     """A Redis hash that grows beyond this size is stored as a collection instead of a JSON value."""
