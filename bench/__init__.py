@@ -4,6 +4,7 @@
     perf/         benchmarks of throughput, latency and memory
     faults/       campaigns that each inject one kind of fault and check a guarantee
     chaos/        the campaign that injects all kinds of faults at once
+    software/     runs third-party Redis programs through faults, and measures their throughput
     scorecard/    runs the campaigns, and compares their results with the reliability targets
     publish.py    writes results to the pages in docs/measurements
     checkers/     verify recorded histories: linearizability, watches, leases and locks

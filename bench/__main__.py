@@ -53,6 +53,7 @@ GROUPS = {
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
         "collections": Benchmark("perf.collections", "commands on large collections, beside Redis", _OTHER_STORES[1:]),
+        "software": Benchmark("software.speed", "third-party Redis programs, beside Redis", _OTHER_STORES[1:]),
         "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
@@ -103,6 +104,7 @@ GROUPS = {
         "watch-events": Benchmark("faults.watch_events", "checks watches through kills, snapshots and compaction"),
         "redis-lock": Benchmark("faults.redis_lock", "holds a redis-py lock while leaders are killed"),
         "redis-transactions": Benchmark("faults.redis_transactions", "uses WATCH and MULTI while leaders are killed"),
+        "software-faults": Benchmark("software.faults", "runs third-party Redis programs while leaders fail"),
         "operations": Benchmark("faults.operations", "upgrades, replaces, grows and restores under load (root)"),
         "drill": Benchmark("faults.drill.main", "repairs several disasters in a row, as the manual says", _COMPILER),
         "alerting": Benchmark("faults.alerting.main", "checks that faults are reported in time (root)", _FAULT_TOOLS),

@@ -1,0 +1,41 @@
+"""RQ runs each job once, in a worker that forks for each job, and keeps its result."""
+
+from __future__ import annotations
+
+import os
+import time
+
+import redis
+from rq import Queue, Worker
+
+from bench.software.programs import POLL_S, SOCKET_TIMEOUT_S, Audit, batches, record, recorded
+
+queue = Queue(connection=redis.Redis.from_url(os.environ["REDIS_URL"], socket_timeout=SOCKET_TIMEOUT_S))
+
+
+def job(number: int) -> int:
+    record("runs", number)
+    return number
+
+
+def produce() -> None:
+    for batch in batches():
+        for one in [queue.enqueue(job, number, job_id=f"job-{number}", result_ttl=86_400) for number in batch]:
+            while not one.is_finished:
+                time.sleep(POLL_S)
+
+
+def consume() -> None:
+    Worker([queue], connection=queue.connection).work(logging_level="WARNING")
+
+
+def audit(count: int) -> Audit:
+    numbers = list(range(count))
+    ids = [f"job-{number}" for number in numbers]
+    jobs = filter(None, map(queue.fetch_job, ids))
+    return {
+        "runs": (numbers, sorted(recorded("runs"))),
+        "results": (numbers, [result.return_value for one in jobs for result in one.results()]),
+        "finished jobs": (sorted(ids), sorted(queue.finished_job_registry.get_job_ids())),
+        "waiting or failed jobs": ([], queue.job_ids + queue.failed_job_registry.get_job_ids()),
+    }
