@@ -60,16 +60,16 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     [
         ("BRPOP other q 0", "RPUSH q a b", [b"q", b"b"]),
         ("BLMOVE q to LEFT RIGHT 0", "RPUSH q a", b"a"),
-        ("BLMPOP 0 1 q LEFT COUNT 2", "RPUSH q a b c", [b"q", [b"a", b"b"]]),
-        ("BZPOPMIN q 0", "ZADD q 1 a", [b"q", b"a", b"1"]),
-        ("XREAD BLOCK 0 STREAMS q $", "XADD q 1-1 f v", [[b"q", [[b"1-1", [b"f", b"v"]]]]]),
+        ("BLMPOP 0 2 other q LEFT COUNT 2", "RPUSH q a b c", [b"q", [b"a", b"b"]]),
+        ("BZPOPMIN other q 0", "ZADD q 1 a", [b"q", b"a", b"1"]),
+        ("XREAD BLOCK 0 STREAMS other q $ $", "XADD q 1-1 f v", [[b"q", [[b"1-1", [b"f", b"v"]]]]]),
     ],
 )
 @in_loop
 async def test_only_a_key_of_the_right_type_wakes_a_waiter(command: str, write: str, reply: Any) -> None:
     world = World()
     client = await world.block(command)
-    for line in ("SET q text", "DEL q", "SADD q member", "DEL q", write):
+    for line in ("SET other text", "SET q text", "DEL q", "SADD q member", "DEL q", write):
         await client.settle()
         await world.ask(line)
     assert await client.replies() == [reply]

@@ -106,12 +106,15 @@ class Waiter:
         found = [(one := buffer.collection(key)) is not None and one.kind == self.kind for key in blocked.keys]
         if self.kind == _STREAM and self.call.writes and not all(found):
             raise CommandError("UNBLOCKED the stream key no longer exists")
+        buffer.skipped_keys = set(blocked.keys)
         try:
             return self._command.execute(blocked.arguments or arguments, buffer) if any(found) else blocked
         except CommandError as error:
             if str(error).startswith("NOGROUP"):
                 raise CommandError("NOGROUP the consumer group this client was blocked on no longer exists") from None
             raise
+        finally:
+            buffer.skipped_keys = ()
 
 
 class BlockedClients:

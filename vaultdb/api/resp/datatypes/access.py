@@ -19,6 +19,8 @@ from vaultdb.btree.pages import LEAF_BYTES_MAX, PageSource
 from vaultdb.btree.tree import Tree
 
 _T = TypeVar("_T")
+_FEW_ELEMENTS = 4
+"""Up to this many keys are put one by one, without checking whether they can be appended a leaf at a time."""
 _BATCH_ELEMENTS = 256
 _SORT_RUN_ELEMENTS = 4_096
 _TOO_MUCH_WORK = (
@@ -30,11 +32,11 @@ _TOO_MUCH_WORK = (
 def open_collection(buffer: TxnBuffer, key: bytes, *kinds: str) -> Collection:
     """Return the key's collection, which must be of one of these kinds, or an empty one if the key is missing."""
     found = buffer.collection(key)
-    if found is None and buffer.peek(key) is None:
+    if found is not None and found.kind in kinds:
+        return found
+    if buffer.peek(key) is None or key in buffer.skipped_keys:
         return buffer.new_collection(kinds[0])
-    if found is None or found.kind not in kinds:
-        raise CommandError(WRONG_TYPE)
-    return found
+    raise CommandError(WRONG_TYPE)
 
 
 def store_result(buffer: TxnBuffer, key: bytes, result: Collection) -> int:
@@ -62,6 +64,14 @@ def keys_to_change(tree: Tree, keys: Sequence[bytes]) -> Iterable[bytes]:
     if len(keys) * LEAF_BYTES_MAX > limits.COLLECTION_CHANGE_BYTES_MAX < tree.root.size_bytes:
         check_work(len(keys), tree.leaf_bytes(list(in_order(tree.source, keys))))
     return tree.prefetched(keys)
+
+
+def put_items(tree: Tree, items: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Set keys, and return the previous values of those that existed."""
+    if len(items) > _FEW_ELEMENTS and tree.rank(min(items)) == len(tree):
+        tree.extend(in_order(tree.source, items.items()))
+        return {}
+    return {key: old for key in keys_to_change(tree, list(items)) if (old := tree.put(key, items[key])) is not None}
 
 
 def delete_keys(tree: Tree, keys: Sequence[bytes]) -> int:

@@ -6,7 +6,7 @@ succeeds only if every key is still as it was read. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from functools import cached_property
 from random import Random
 from typing import Any, NamedTuple
@@ -67,6 +67,8 @@ class TxnBuffer:
     """The size beyond which a hash is stored as a collection instead of JSON."""
     seed: int | None = None
     """The seed of `random`. A script that is rerun must get the same random members, because they may name keys."""
+    skipped_keys: Container[bytes] = ()
+    """The keys that count as missing if they have the wrong type, while a blocked command is tried again."""
 
     def __init__(
         self,
