@@ -94,6 +94,23 @@ def test_a_token_is_charged_for_each_merged_command(monkeypatch: pytest.MonkeyPa
     with_ports(scenario)
 
 
+@pytest.mark.parametrize(("limit", "value"), [("reads", 15), ("writes", 15), ("written_bytes", 75)])
+def test_a_pipeline_that_is_split_is_charged_once(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
+    monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
+    pair = ("HINCRBY", "own", "n", 1), ("HLEN", "own")
+
+    async def scenario(ports: Ports) -> None:
+        await ports.create("desk", read=[""], write=["own"])
+        await ports.limit("desk", **{limit: value})
+        client = await PatientClient.logged_in(ports, "desk")
+        replies = await client.ask(*pair * 7, ("HINCRBY", "not", "n", 1), pair[1], *pair * 7)
+        assert replies.pop(14).startswith("-NOPERM")
+        assert {type(reply) for reply in replies} == {int}
+        assert "is limited to" in str(await client.ask(*pair))
+
+    with_ports(scenario)
+
+
 @pytest.mark.parametrize("error", [Unknown("lost"), Unavailable("lost")])
 def test_a_pipeline_is_not_split_when_the_cluster_fails(error: Exception) -> None:
     async def run() -> None:

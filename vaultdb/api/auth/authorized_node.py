@@ -151,6 +151,10 @@ class AuthorizedNode(AwaitableKeys):
         self._limiter.admit_writes(count, size_bytes)
         return self._unlimited
 
+    def refund(self, reads: int, writes: int, size_bytes: int) -> None:
+        if self._limiter is not None:
+            self._limiter.refund(reads, writes, size_bytes)
+
     @cached_property
     def _unlimited(self) -> AuthorizedNode:
         """The node with the same rights and no limits. Redis transactions are merged only if they share this object."""

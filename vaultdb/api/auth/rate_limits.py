@@ -139,3 +139,8 @@ class RateLimiter:
             self._writes.charge(writes)
         if self._written_bytes is not None:
             self._written_bytes.charge(size_bytes)
+
+    def refund(self, reads: int, writes: int, size_bytes: int) -> None:
+        for bucket, count in ((self._reads, reads), (self._writes, writes), (self._written_bytes, size_bytes)):
+            if bucket is not None:
+                bucket.charge(-count)

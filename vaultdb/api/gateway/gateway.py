@@ -157,6 +157,9 @@ class Gateway(AwaitableKeys):
     def reserve_writes(self, count: int, size_bytes: int) -> Self:  # noqa: ARG002
         return self
 
+    def refund(self, reads: int, writes: int, size_bytes: int) -> None:
+        pass
+
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         if (make_error := self._admission_error()) is not None:
             self._loop.call_soon(callback, None, make_error())

@@ -207,6 +207,10 @@ class Node(KeyAccess, Administration, Protocol):
         """Like `reserve_reads`, for writes of `count` keys and `size_bytes` in total."""
         ...
 
+    def refund(self, reads: int, writes: int, size_bytes: int) -> None:
+        """Give back what was reserved for a request that did nothing, and that will be charged again."""
+        ...
+
 
 class UnrestrictedNode(Node, Protocol):
     """The operations that a front end uses for all its clients together. The gateway documents them."""

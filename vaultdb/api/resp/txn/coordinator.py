@@ -36,7 +36,7 @@ from vaultdb.api.resp.txn.attempt import (
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, TxnBuffer, compare_state
 from vaultdb.api.resp.txn.commits import ATTEMPTS_MAX, TRY_AGAIN
 from vaultdb.api.resp.txn.optimistic import OptimisticExecutor
-from vaultdb.api.resp.txn.scheduler import WriteScheduler
+from vaultdb.api.resp.txn.scheduler import WriteScheduler, may_succeed_in_parts
 from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
 from vaultdb.kv import commands
 from vaultdb.kv.pages import MARKER
@@ -75,8 +75,9 @@ class TxnCoordinator:
         caller must try fewer of them. Raises Rejected.
         """
         transaction = _make_transaction(node, session, calls, {})
-        is_charged = transaction.node is not node  # A token with limits would be charged again for the parts.
-        if len(transaction.keys) > len(calls[0].keys) and not is_charged:
+        if len(calls) > 1 and transaction.node is not node:
+            callback = partial(_refund_if_split, node, calls, callback)
+        if len(transaction.keys) > len(calls[0].keys):
             transaction = transaction._replace(splits_on_conflict=True)
         self._begin(transaction, session, callback)
 
@@ -199,12 +200,27 @@ def charge(node: Node, calls: Sequence[CommandCall]) -> Node:
     """
     if any(call.is_script for call in calls):
         return node
+    reads, writes, size_bytes = _cost(calls)
+    unlimited = node.reserve_reads(reads)
+    return node.reserve_writes(writes, size_bytes) if writes else cast(Node, unlimited)
+
+
+def _cost(calls: Sequence[CommandCall]) -> tuple[int, int, int]:
+    """Return the reads, writes and written bytes for which commands are charged."""
     writes = [call for call in calls if call.writes]
-    unlimited = node.reserve_reads(sum([len(call.keys) for call in calls if not call.writes]))
-    if not writes:
-        return cast(Node, unlimited)
-    size_bytes = sum([len(argument) for call in writes for argument in call.request[1:]])
-    return node.reserve_writes(sum([len(call.keys) or 1 for call in writes]), size_bytes)
+    return (
+        sum([len(call.keys) for call in calls if not call.writes]),
+        sum([len(call.keys) or 1 for call in writes]),
+        sum([len(argument) for call in writes for argument in call.request[1:]]),
+    )
+
+
+def _refund_if_split(
+    node: Node, calls: Sequence[CommandCall], callback: TxnCallback, outcome: TxnResult | Exception
+) -> None:
+    if may_succeed_in_parts(outcome):
+        node.refund(*_cost(calls))
+    callback(outcome)
 
 
 def _finish(session: TxnSession, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
