@@ -35,6 +35,8 @@ _RETRY_TIMEOUT_MS = 30_000
 _PAUSE_MS = 100
 _GONE = (-2, 0)
 """The PTTL replies for a key that does not exist, or has less than a millisecond left."""
+_HYPERLOGLOG = (b"HYLL\0", b"HYLL\1")
+"""The beginnings of a dense and a sparse HyperLogLog, whose type in Redis is string."""
 EXISTS = "a key that already has a different value in VaultDB"
 EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
@@ -50,6 +52,8 @@ class CopyProgress(NamedTuple):
     copied: int
     skipped: list[tuple[bytes, str]]
     """The keys that were not copied, each with the reason."""
+    hyperloglogs: int = 0
+    """The number of copied strings that hold a HyperLogLog."""
 
 
 class ImportTarget:
@@ -126,7 +130,7 @@ def copy(
     while True:
         after, keys = source.execute("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
         cursor = int(after)
-        copied, skipped = 0, list[tuple[bytes, str]]()
+        copied, hyperloglogs, skipped = 0, 0, list[tuple[bytes, str]]()
         for first in range(0, len(keys), _VALUES_AT_ONCE):
             some = keys[first : first + _VALUES_AT_ONCE]
             entries: dict[bytes, _Entry] = {}
@@ -146,7 +150,8 @@ def copy(
             outcomes = dict(zip(entries, faults, strict=True)) | collections.copy(kinds)
             skipped += [(key, fault) for key, fault in outcomes.items() if fault is not None]
             copied += [*outcomes.values()].count(None)
-        yield CopyProgress(cursor, copied, skipped)
+            hyperloglogs += sum(one.value.startswith(_HYPERLOGLOG) for key, one in entries.items() if not outcomes[key])
+        yield CopyProgress(cursor, copied, skipped, hyperloglogs)
         if not cursor:
             return
 

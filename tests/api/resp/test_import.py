@@ -66,7 +66,19 @@ def test_the_keys_of_a_redis_are_copied(node: LocalCluster, source: redis.Redis,
     done = node.launch("import-redis", url_of(source))
     assert done.stdout == f"copied: {KEYS + 2}\n"
     assert f"import: 100 % of {KEYS + 2} keys" in done.stderr
+    assert "HyperLogLog" not in done.stderr
     check(target)
+
+
+def test_hyperloglogs_are_copied_with_a_warning(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    source.pfadd("count:sparse", "a")
+    source.pfadd("count:dense", *range(5_000))
+    try:
+        done = node.launch("import-redis", url_of(source), "--match", "count:*")
+        assert target.get("count:dense") == source.get("count:dense")
+    finally:
+        source.delete("count:sparse", "count:dense")
+    assert "HyperLogLogs copied as strings: 2." in done.stderr
 
 
 @pytest.mark.timeout(1_200)

@@ -53,7 +53,7 @@ def run(
     with RedisClient(address, trust=trust) as source:
         addresses = redis_cluster.primaries(source)
     rest, cursor = _remaining(addresses, begin)
-    copied, skipped, resume_cursor = 0, Counter[str](), begin
+    copied, hyperloglogs, skipped, resume_cursor = 0, 0, Counter[str](), begin
     try:
         with progress.display("import", _count(rest, trust), "keys") as advance:
             for one in rest:
@@ -72,12 +72,16 @@ def run(
                             click.echo(f"left out: {output.printable(key)} ({reason})", err=True)
                             skipped[reason] += 1
                         copied += step.copied
+                        hyperloglogs += step.hyperloglogs
                         resume_cursor = f"{one}/{step.cursor}" if len(addresses) > 1 else str(step.cursor)
                         advance(step.copied + len(step.skipped))
                 cursor = 0
     except BaseException:
         click.echo(f"copied: {copied}; to continue, add --cursor {resume_cursor}", err=True)
         raise
+    finally:
+        if hyperloglogs:
+            click.echo(f"HyperLogLogs copied as strings: {hyperloglogs}. VaultDB has no PFADD or PFCOUNT.", err=True)
     click.echo(f"copied: {copied}")
     for reason, count in skipped.most_common():
         click.echo(f"left out, {reason}: {count}")
