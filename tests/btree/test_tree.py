@@ -30,6 +30,11 @@ def change_map(rng, tree, model):
             value = rng.randbytes(rng.choice([0, 1, 1, 40]))
             assert tree.put(key, value) == mapping.get(key)
             mapping[key] = value
+    if rng.random() < 0.1:
+        last = max(mapping, default=b"")
+        added = {last + bytes([number]): rng.randbytes(rng.choice([0, 1, 40])) for number in range(rng.randrange(9))}
+        tree.extend(added.items())
+        mapping |= added
     model[:] = sorted(mapping.items())
 
 
@@ -68,6 +73,11 @@ def large_map(store, count=30_000):
     collection = Collection.new("hash", store)
     collection.trees[0].extend((b"%06d" % number, bytes(100)) for number in range(count))
     return store.commit(collection)
+
+
+def test_extending_a_tree_fills_its_leaves(store):
+    (tree,) = large_map(store, 1_800).trees
+    assert [len(keys) for keys, _ in tree.chunks(0, len(tree))] == [18] * 100
 
 
 def test_a_range_is_removed_without_reading_it(store):

@@ -10,12 +10,12 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate, islice, pairwise
+from itertools import accumulate, chain, pairwise
 from os.path import commonprefix
 from typing import Any
 
 from vaultdb.btree import pages
-from vaultdb.btree.pages import EMPTY, Page, PageSource, elements_bytes, inner, parent_of
+from vaultdb.btree.pages import ELEMENT_OVERHEAD_BYTES, EMPTY, Page, PageSource, elements_bytes, inner, parent_of
 
 _Path = list[tuple[Page, int]]
 """The inner pages from the root downwards, each with the index of the next page among its children."""
@@ -165,9 +165,16 @@ class Tree:
     def extend(self, items: Iterable[tuple[bytes, bytes]]) -> None:
         """Add keys and values to a sorted tree. The keys must be in order, and exceed all others."""
         rest = iter(items)
-        while batch := list(islice(rest, _BATCH_ELEMENTS)):
+        for first in rest:
             path, page, index = self._find_rank(self.root.count)
-            self._splice(path, page, index, index, *zip(*batch, strict=True))
+            keys, values, size_bytes = [], [], page.size_bytes
+            for key, value in chain((first,), rest):
+                keys.append(key)
+                values.append(value)
+                size_bytes += len(key) + len(value) + ELEMENT_OVERHEAD_BYTES
+                if size_bytes > pages.LEAF_BYTES_MAX:  # this element begins the next leaf
+                    break
+            self._splice(path, page, index, index, keys, values, cut=-1)
             self.source.checkpoint()
 
     def insert(self, rank: int, values: Sequence[bytes]) -> None:
@@ -215,6 +222,7 @@ class Tree:
         values: Sequence[bytes] = (),
         *,
         merges: bool = True,
+        cut: int = 0,
     ) -> None:
         """Replace a range of the elements of the leaf at the end of `path`."""
         new_keys, new_values, size_bytes = page.keys[:], page.values[:], page.size_bytes
@@ -224,7 +232,6 @@ class Tree:
             size_bytes += elements_bytes(keys, values)
         new_keys[start:stop], new_values[start:stop] = keys, values
         changed = Page(page.name, 0, new_keys, new_values, page.counts, page.sizes, len(new_keys), size_bytes)
-        cut = 0
         if size_bytes > pages.LEAF_BYTES_MAX and len(keys) == 1:  # a tree that grows at an end leaves full pages behind
             if start == page.count and all(index == len(parent.keys) - 1 for parent, index in path):
                 cut = -1

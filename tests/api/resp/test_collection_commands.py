@@ -45,6 +45,7 @@ async def fill(client, kind):
     ("lines", "last_replies"),
     [
         ("ZADD k 1 a 2 a; ZRANGE k 0 -1 WITHSCORES", [1, [b"a", b"2"]]),
+        ("SADD k a; SADD k f e d c b b; SADD k j i h g f; SCARD k; SREM k b f j", [5, 4, 10, 3]),
         ("ZADD k 1 a 2 b 2 c 3 d; ZREVRANGEBYSCORE k 2 1", [[b"c", b"b", b"a"]]),
         ("SADD k a; SPOP k 9223372036854775807; EXISTS k; PING", [[b"a"], 0, b"PONG"]),
         ("RPUSH k a; EXPIRE k 99; RPOPLPUSH k k; TTL k", [b"a", 99]),

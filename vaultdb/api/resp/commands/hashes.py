@@ -13,8 +13,8 @@ from vaultdb.api.resp.datatypes.access import (
     check_elements,
     delete_keys,
     in_order,
-    keys_to_change,
     open_collection,
+    put_items,
     random_items,
     read_items,
     read_values,
@@ -72,8 +72,7 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> int:
             return len(found.fields) - count
         found = _as_tree(buffer, key, found.fields)
     check_elements([*changes, *changes.values()])
-    (tree,) = found.trees
-    count = sum([tree.put(name, changes[name]) is None for name in keys_to_change(tree, list(changes))])
+    count = len(changes) - len(put_items(found.trees[0], changes))
     buffer.put_collection(key, found)
     return count
 

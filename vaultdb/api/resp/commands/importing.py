@@ -12,7 +12,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_choice, shown
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import keys_to_change, open_collection, paced
+from vaultdb.api.resp.datatypes.access import open_collection, paced, put_items
 from vaultdb.api.resp.datatypes.sorted_set import SortedSet
 from vaultdb.api.resp.datatypes.stream import Delivery, Group, Stream, parse_id
 from vaultdb.api.resp.replies import CommandError, Reply, wrong_arity
@@ -78,9 +78,7 @@ def _extended(buffer: TxnBuffer, key: bytes, part: parts.Part) -> Collection:
     elif part.kind == "zset":
         SortedSet(collection).update(dict(rows))
     elif part.kind != "stream":
-        values = dict(rows) if part.kind == "hash" else dict.fromkeys(rows, b"")
-        for name in keys_to_change(tree, sorted(values)):
-            tree.put(name, values[name])
+        put_items(tree, dict(rows) if part.kind == "hash" else dict.fromkeys(rows, b""))
     return collection
 
 

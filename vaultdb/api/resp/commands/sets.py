@@ -14,8 +14,8 @@ from vaultdb.api.resp.datatypes.access import (
     check_inputs,
     common_keys,
     delete_keys,
-    keys_to_change,
     open_collection,
+    put_items,
     random_items,
     read_items,
     store_result,
@@ -36,8 +36,8 @@ def _sadd(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     key, *members = arguments
     found = open_collection(buffer, key, "set")
     check_elements(members)
-    (tree,) = found.trees
-    if count := sum([tree.put(member) is None for member in keys_to_change(tree, members)]):
+    items = dict.fromkeys(members, b"")
+    if count := len(items) - len(put_items(found.trees[0], items)):
         buffer.put_collection(key, found)
     return count
 

@@ -15,6 +15,8 @@ from vaultdb.api.resp.datatypes.access import (
     in_order,
     keys_to_change,
     open_collection,
+    paced,
+    put_items,
     store_result,
 )
 from vaultdb.api.resp.replies import PairsReply, Reply
@@ -62,15 +64,10 @@ class SortedSet:
         return ((key[_SCORE_BYTES:], decode_score(key)) for key, _ in self.order.items(start, stop, reverse))
 
     def update(self, scores: dict[bytes, float]) -> None:
-        outdated, added = [], []
-        for member in keys_to_change(self.members, list(scores)):
-            encoded = encode_score(scores[member])
-            added.append(encoded + member)
-            if (old := self.members.put(member, encoded)) is not None:
-                outdated.append(old + member)
-        delete_keys(self.order, outdated)
-        for key in keys_to_change(self.order, added):
-            self.order.put(key)
+        source = self.order.source
+        encoded = {member: encode_score(score) for member, score in paced(source, scores.items())}
+        delete_keys(self.order, [old + member for member, old in put_items(self.members, encoded).items()])
+        put_items(self.order, {score + member: b"" for member, score in paced(source, encoded.items())})
 
     def delete(self, members: list[bytes]) -> int:
         """Remove members, and return how many of them existed."""
