@@ -35,11 +35,11 @@ class Row(NamedTuple):
 
 
 ROWS = (
-    Row("NautilusTrader orders", "nautilus", 100),
+    Row("NautilusTrader orders", "nautilus", 50),
     Row("NautilusTrader orders, `buffer_interval_ms=10`", "nautilus", 300, {"BUFFER_INTERVAL_MS": "10"}),
     Row("cryptofeed trades", "cryptofeed", 5_000),
-    Row("Celery jobs", "celery", 300),
-    Row("RQ jobs", "rq", 50),
+    Row("Celery jobs", "celery", 150),
+    Row("RQ jobs", "rq", 40),
 )
 
 
