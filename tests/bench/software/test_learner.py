@@ -109,6 +109,22 @@ def test_a_snapshot_leaves_the_outcome_unknown(cluster: LearnerCluster, client: 
     assert call(client, "INCR", "count") == 2
 
 
+def test_a_write_is_not_sent_twice_to_the_same_leader(cluster: LearnerCluster, client: redis.Connection) -> None:
+    term, outgoing = cluster.full_status(LEARNER)["term"], [(LEARNER, node) for node in VOTERS]
+    cluster.partitions.cut(*outgoing)
+    try:
+        client.send_command("INCR", "count")
+        assert not client.can_read(2)
+        cluster.partitions.reset(*outgoing)
+    finally:
+        cluster.partitions.heal()
+    assert client.can_read(PATIENCE_S)
+    if cluster.full_status(LEARNER)["term"] == term:  # After an election, the learner would send the write again.
+        with pytest.raises(redis.ResponseError, match=r"^UNKNOWN"):
+            client.read_response()
+        assert call(client, "INCR", "count") == 1
+
+
 def test_a_write_fails_after_a_restart_or_the_timeout(cluster: LearnerCluster, client: redis.Connection) -> None:
     with cluster.cut_off(LEARNER):
         client.send_command("INCR", "count")
