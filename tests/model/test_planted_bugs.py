@@ -124,7 +124,9 @@ BUGS = {
     "a read-only result is not checked": Bug("transfer", TransactCall._finish, "attempt.reads.is_consistent", "True"),
     "an entry is committed twice": Bug("consume", BaseConsumer._send_commit, "bool(operations)", "False"),
     "a list reverses its values": Bug("elements", Tree.insert, "len(values), values", "len(values), [values[0][::-1]]"),
-    "a hash tree cuts its values": Bug("elements", hashes._store_fields, "changes[name])", "changes[name][1:])"),
+    "a hash tree cuts its values": Bug(
+        "elements", hashes._store_fields, "[0], changes)", "[0], {name: value[1:] for name, value in changes.items()})"
+    ),
     "a delivery is not pending": Bug("elements", stream_reads._deliver_new, "request.needs_ack", "False"),
     "an import drops the ttl": Bug("redis_keys", importing._import_part, 'b"", part.ttl_ms', 'b"", 0'),
     "a database counts all keys": Bug("redis_keys", keyspace._dbsize, "session.key_prefix", 'b""'),
