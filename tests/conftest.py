@@ -147,7 +147,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     # These come after `release`, so that `make test-long` runs them in every folder.
     full = [item for item in items if hasattr(item, "callspec") and item.callspec.params.get("effort") == 1]
     for item in (*full, *repetitions(items)):
-        item.add_marker("long")
+        if not item.get_closest_marker("long"):
+            item.add_marker("long")
+            item.add_marker("repetition")
     yield
     items[:] = _scheduled(items)
 

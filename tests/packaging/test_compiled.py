@@ -42,7 +42,8 @@ def test_the_suite_passes_with_compiled_modules(tmp_path: Path) -> None:
     assert re.search(r" \(([0-9a-f]{7,}(-dirty)?, )?compiled\)$", version)
 
     def run_tests(paths: list[str]) -> None:
-        command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not long and not sources"]
+        selection = "(not long or repetition) and not sources"
+        command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", selection]
         done = subprocess.run([*command, *paths], cwd=copy, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout[-8_000:]
 
