@@ -119,10 +119,11 @@ def test_a_write_is_not_sent_twice_to_the_same_leader(cluster: LearnerCluster, c
     finally:
         cluster.partitions.heal()
     assert client.can_read(PATIENCE_S)
-    if cluster.full_status(LEARNER)["term"] == term:  # After an election, the learner would send the write again.
-        with pytest.raises(redis.ResponseError, match=r"^UNKNOWN"):
-            client.read_response()
-        assert call(client, "INCR", "count") == 1
+    if cluster.full_status(LEARNER)["term"] != term:
+        pytest.skip("after an election, the learner may send the write again")
+    with pytest.raises(redis.ResponseError, match=r"^UNKNOWN"):
+        client.read_response()
+    assert call(client, "INCR", "count") == 1
 
 
 def test_a_write_fails_after_a_restart_or_the_timeout(cluster: LearnerCluster, client: redis.Connection) -> None:
