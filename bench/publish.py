@@ -94,10 +94,13 @@ def _section(page: Path, heading: str) -> str:
 
 def conditions() -> str:
     """Return the line that names this release and this machine."""
-    return (
-        f"*VaultDB {__version__}, Python {platform.python_version()}, {os.cpu_count()} cores,"
-        f" fdatasync {sync_p50_ms():.2f} ms*"
-    )
+    return f"*VaultDB {__version__}, {_python_build()}, {os.cpu_count()} cores, fdatasync {sync_p50_ms():.2f} ms*"
+
+
+def _python_build() -> str:
+    """Name the interpreter. A distribution's build is usually faster than one that was compiled locally."""
+    origin = platform.freedesktop_os_release()["ID"].title() if sys.base_prefix == "/usr" else "custom"
+    return f"Python {platform.python_version()} ({origin} build)"
 
 
 def main() -> int:

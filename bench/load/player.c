@@ -37,7 +37,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 120000, SAMPLED = 251, CONNECTIONS_MAX = 1000 };
+enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 120000, SAMPLED = 251, CONNECTIONS_MAX = 1024 };
 // HTTP/2: the size of a frame's header, the types of frames, and a flag.
 enum { FRAME_HEAD = 9, DATA = 0, HEADERS = 1, RST_STREAM = 3, GOAWAY = 7, END_STREAM = 1 };
 // HPACK: the number of fields that grpc.py puts in a header block, the first index of the dynamic table, and the number

@@ -24,7 +24,7 @@ from bench.harness import tables
 from bench.harness.cluster import LocalCluster
 from bench.perf.ycsb import systems
 
-COLUMNS = ("command", "cost", "CPU (µs)", "per second", "Redis: CPU (µs)", "Redis: per second")
+COLUMNS = ("command", "cost", "CPU time, relative to Redis", "rate, relative to Redis")
 _NODES = 3
 _DEPTH = 500
 _HOT_ELEMENTS = 100
@@ -145,10 +145,12 @@ async def measure(ours: Store, redis: Store, row: Row, seconds: float, rounds: i
         baseline = await sample(ours, row, row.baseline, seconds)
         own = await sample(ours, row, row.requests, seconds)
         other = await sample(redis, row, row.requests, seconds / 2)
-        figures.append((own.cpu_us / baseline.cpu_us, own.share_min, own.cpu_us, own.per_s, other.cpu_us, other.per_s))
-    cost, share_min, *rest = map(statistics.median, zip(*figures, strict=True))
+        figures.append(
+            (own.cpu_us / baseline.cpu_us, own.share_min, own.cpu_us / other.cpu_us, own.per_s / other.per_s)
+        )
+    cost, share_min, cpu, rate = map(statistics.median, zip(*figures, strict=True))
     share = f"; each node serves at least {100 * share_min:.0f} %" if row.connections > 1 else ""
-    return [row.name, f"{cost:.1f} × `{row.baseline(0)[0]}`{share}", *(f"{figure:,.0f}" for figure in rest)]
+    return [row.name, f"{cost:.1f} × `{row.baseline(0)[0]}`{share}", f"{cpu:.0f}", f"{rate:.2f}"]
 
 
 def main() -> int:

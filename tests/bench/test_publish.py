@@ -143,11 +143,10 @@ def test_output_and_failure_of_a_real_process_are_passed_on() -> None:
 
 
 def headers_of(name: str, *options: str) -> set[str]:
-    if name == "ycsb" and "--alone" in options:
-        return {tables.row(report.columns(["VaultDB"]))}
     if name == "ycsb":
         both = (report.columns(["VaultDB", peer]) for peer in ("etcd", "Redis"))
-        return set(map(tables.row, (report.LOAD_COLUMNS, report.FIXED_RATE_COLUMNS, *both)))
+        summary = *report.SUMMARY_COLUMNS, "VaultDB", "etcd", "Redis"
+        return set(map(tables.row, (report.LOAD_COLUMNS, summary, *both)))
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
     return {tables.row(module.RESTART_COLUMNS if "--only-restart" in options else module.COLUMNS)}
 

@@ -1,12 +1,13 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
     python -m bench ycsb [--full] [--update docs/measurements/benchmarks.md]
-    python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PUT] [--kept]
+    python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PUT] [--kept] [--set ...]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
 Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
 requests, and Redis on its single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with
 the same number of requests in flight. They are multiplexed on one connection per node, as etcd's own client does.
+Unless --rows or --compare is given, the run ends by killing and freezing the leaders of both clusters.
 
 No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
 reads begins when all read leases have ended. The exit status is 0 only if no request failed and no sampled answer was
@@ -43,9 +44,9 @@ from bench.load.dialects import (
 )
 from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall, TapeRequest, compile_player
 from bench.perf.request_cost import CpuUsage
-from bench.perf.ycsb import report
+from bench.perf.ycsb import failover, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import BOOKING, POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
+from bench.perf.ycsb.rows import BOOKING, POST, ROWS, ROWS_FULL, SUMMARY, WORKLOADS, ClientSetup, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest, etcd, redis, vaultdb
 from vaultdb.cli.data.workloads import INSERT, MODIFY, SCAN, SCANNED_MAX, UPDATE, operation_kinds, record_chooser
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
@@ -84,6 +85,17 @@ def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
             key = key_of(record if record < keys else first_new + record - keys)
             found.append(WorkloadOperation(kind, key, random.randint(1, SCANNED_MAX) if kind == SCAN else 0))
     return found
+
+
+def _setup(row: YcsbRow, system: SystemUnderTest) -> ClientSetup:
+    """Return the clients for a row. In the summary, a store that lacks the row's protocol gets the same number of
+    requests in flight over its own.
+    """
+    setup = row.setup
+    if row not in SUMMARY or setup.protocol in system.dialects:
+        return setup
+    (protocol,) = system.dialects
+    return setup._replace(protocol=protocol, connections=setup.connections * setup.pipeline, pipeline=1)
 
 
 class YcsbBenchmark:
@@ -135,7 +147,7 @@ class YcsbBenchmark:
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
-        if self._uncached:
+        if self._uncached or row in SUMMARY:  # A store may have skipped the rows since its last writes.
             for system, _ in tapes:
                 system.after_writes()
         self._warm_up()
@@ -148,7 +160,7 @@ class YcsbBenchmark:
                 fresh = self._bookings(row)  # A fill can be booked only once.
                 tapes = [(system, fresh) for system, _ in tapes]
             for system, tape in tapes if round_number % 2 else reversed(tapes):
-                protocol = "http" if row.setup.by_client and system.program else row.setup.protocol
+                protocol = "http" if row.setup.by_client and system.program else _setup(row, system).protocol
                 ports = [system.ports[protocol][system.leader()]] if row.setup.to_leader else system.ports[protocol]
                 before = CpuUsage.of(system.pids)
                 played = tape.play(ports, seconds, begin)
@@ -162,7 +174,7 @@ class YcsbBenchmark:
         return RequestTape(self._player, "http", map(booking, fills), connections=row.setup.connections)
 
     def _tape(self, row: YcsbRow, system: SystemUnderTest, prepared: list[WorkloadOperation]) -> Tape | None:
-        setup = row.setup
+        setup = _setup(row, system)
         if setup.protocol not in system.dialects or (row.level == "log" and system.program is None):
             return None
         if row.workload == BOOKING:
@@ -222,15 +234,21 @@ def sync_p50_ms() -> float:
 
 
 def start(
-    stack: ExitStack, directory: Path, other: str | None, protocols: Collection[str], *, is_kept: bool = False
+    stack: ExitStack,
+    directory: Path,
+    other: str | None,
+    protocols: Collection[str],
+    *,
+    is_kept: bool = False,
+    settings: dict[str, str] | None = None,
 ) -> list[SystemUnderTest]:
     """Start VaultDB and the systems that it is compared with, and return them all. Closing `stack` stops them.
 
     If `other` names a commit, that version of VaultDB is the only other system. Otherwise etcd is started if
     `protocols` includes "http", and Redis if it includes "redis". With `is_kept`, VaultDB retains the history of all
-    keys.
+    keys. Neither that nor `settings` applies to the other version.
     """
-    begun = [vaultdb(is_kept=is_kept)]
+    begun = [vaultdb(is_kept=is_kept, settings=settings)]
     if other:
         begun.append(vaultdb(checkout(other, directory / "other"), other, other))
     else:
@@ -253,6 +271,7 @@ def main() -> int:
     parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
     parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
     parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of etcd and Redis")
+    parser.add_argument("--set", action="append", default=[], metavar="SECTION.FIELD=VALUE", help="for this version")
     parser.add_argument("--alone", action="store_true", help="do not measure etcd and Redis")
     parser.add_argument("--update", type=Path, metavar="PAGE", help="put the result there, and the chart beside it")
     arguments = parser.parse_args()
@@ -274,19 +293,23 @@ def main() -> int:
     if not chosen:
         parser.error("--rows matches none of these:\n" + "\n".join(f"{row.setup.name}: {row}" for row in rows))
     protocols = {row.setup.protocol for row in chosen if not arguments.alone}
+    if not all("=" in setting for setting in arguments.set):
+        parser.error("--set takes SECTION.FIELD=VALUE")
+    settings = dict(setting.split("=", 1) for setting in arguments.set)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
-        systems = start(stack, directory, arguments.compare, protocols, is_kept=arguments.kept)
+        systems = start(stack, directory, arguments.compare, protocols, is_kept=arguments.kept, settings=settings)
         bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds)
         loaded = bench.load()
         found = run(bench, chosen)
+        gaps_ms = {} if arguments.rows or arguments.compare else failover.measure(systems, rounds)
     names = [system.name for system in systems]
     results = report.comparison(found, names) if arguments.compare else report.tables(found, names)
     parts = (
         conditions(systems, keys, seconds, rounds),
         load_table(systems, loaded),
         results,
-        report.fixed_rate_table(found),
+        report.summary(found, gaps_ms, names),
     )
     output = "\n\n".join(filter(None, parts))
     print(output)

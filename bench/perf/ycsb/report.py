@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Mapping, Sequence
-from itertools import product
 from typing import NamedTuple
 
 from bench.harness.tables import table
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb.rows import YcsbRow
+from bench.perf.ycsb.rows import SUMMARY, YcsbRow
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
-HEADING = "YCSB"
+HEADING = "Comparison with etcd and Redis"
 """The heading of the section on the benchmark page that compares VaultDB with etcd and Redis."""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
-FIXED_RATE_COLUMNS = ("requests", "system", "requests/s", "p50 (ms)", "p99 (ms)", "p99.9 (ms)")
+SUMMARY_COLUMNS = ("figure", "target")
+"""The columns of the summary that precede those of the systems."""
 _PEERS = {"http": "etcd", "redis": "Redis"}
 """The system that VaultDB is compared with, by protocol."""
 
@@ -88,16 +88,27 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
     )
 
 
-def fixed_rate_table(found: YcsbResults) -> str:
-    """Return the rates and latencies of the rows with a fixed rate, or an empty string if none was measured."""
-    lines = []
-    for by_name in (by_name for row, by_name in found.items() if row.setup.rate):
-        for (label, kind), (name, rounds) in product((("reads", READ), ("writes", UPDATE)), by_name.items()):
-            measured = [(one.played.kinds[KINDS.index(kind)], one.played.seconds) for one in rounds]
-            figures = [(times.answered / s, times.p50_ms, times.p99_ms, times.p999_ms) for times, s in measured]
-            rate, *latencies = map(statistics.median, zip(*figures, strict=True))
-            lines.append([label, name, f"{rate:,.0f}", *(f"{ms:.2f}" for ms in latencies)])
-    return table(FIXED_RATE_COLUMNS, lines) if lines else ""
+def summary(found: YcsbResults, gaps_ms: Mapping[str, Mapping[str, Sequence[float]]], names: Sequence[str]) -> str:
+    """Return the table that sets the measured figures beside their targets, or an empty string if there are none."""
+    lines: list[tuple[str, str, dict[str, str]]] = []
+    for row, (title, target) in SUMMARY.items():
+        results = found.get(row, {}).items()
+        if row.setup.rate:
+            lines.append((f"Read {title}", target, {name: _percentiles(rounds, READ) for name, rounds in results}))
+            lines.append((f"Write {title}", "", {name: _percentiles(rounds, UPDATE) for name, rounds in results}))
+        else:
+            lines.append((title, target, {name: f"{per_second(rounds):,.0f}" for name, rounds in results}))
+    for fault, by_name in gaps_ms.items():
+        cells = {name: f"{statistics.median(gaps):,.0f} / {max(gaps):,.0f}" for name, gaps in by_name.items()}
+        lines.append((f"Failover (ms): {fault}", "< 1,000", cells))
+    rows = [(title, target, *(cells.get(name, "–") for name in names)) for title, target, cells in lines if cells]
+    return table([*SUMMARY_COLUMNS, *names], rows) if rows else ""
+
+
+def _percentiles(rounds: Sequence[YcsbRound], kind: str) -> str:
+    measured = [one.played.kinds[KINDS.index(kind)] for one in rounds]
+    _, p50_ms, p99_ms, p999_ms = map(statistics.median, zip(*measured, strict=True))
+    return f"{p50_ms:.2f} / {p99_ms:.1f} / {p999_ms:.1f}"
 
 
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:

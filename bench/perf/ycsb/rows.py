@@ -74,7 +74,7 @@ ROWS = (
     YcsbRow(HTTP, PUT),
     YcsbRow(HTTP_SINGLE, "A"),
     YcsbRow(HTTP_SINGLE, PUT),
-    YcsbRow(HTTP_MANY, PUT),
+    *(YcsbRow(HTTP_LEADER, name) for name in (PUT, POST, BOOKING)),
     YcsbRow(HTTP_FIXED, FIXED),
     *(YcsbRow(REDIS, name) for name in "ABC"),
     *(YcsbRow(REDIS_PIPELINED, name) for name in "ABC"),
@@ -82,6 +82,16 @@ ROWS = (
     YcsbRow(REDIS_PIPELINED, "C", "stale"),
     *(YcsbRow(CLIENT, name) for name in "ABC"),
 )
+SUMMARY = {
+    YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"): ("Reads/s, 64 pipelines of 16", "≥ 150,000"),
+    YcsbRow(HTTP, "C", distribution="uniform"): ("Reads/s, 64 connections", ""),
+    YcsbRow(HTTP_LEADER, PUT): ("Writes/s, 256 connections to the leader", "≥ 10,000"),
+    YcsbRow(HTTP_SINGLE, PUT): ("Writes/s, one connection", ""),
+    YcsbRow(HTTP_FIXED, FIXED): ("latency (ms), median / p99 / p99.9", "< 1"),
+}
+"""The rows of the summary table, with their titles and targets. They are measured on all stores, each of which uses its
+own protocol if it does not speak that of the row.
+"""
 ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
     *(
@@ -90,7 +100,7 @@ ROWS_FULL = (
         for what in (["A"], ["B"], ["C"], ["C", "stale"], [POST])
     ),
     YcsbRow(HTTP_FEW, PUT),
-    *(YcsbRow(HTTP_LEADER, name) for name in (PUT, POST, BOOKING)),
+    YcsbRow(HTTP_MANY, PUT),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
 )

@@ -42,16 +42,23 @@ class SystemUnderTest(NamedTuple):
     """Returns the position of the current leader in each list of ports."""
     after_writes: Callable[[], None] = lambda: None
     """Prepares the store for a measurement that follows the load or other writes."""
+    cluster: LocalCluster | EtcdCluster | None = None
+    """The nodes, unless the store is a single server."""
 
 
 @contextmanager
 def vaultdb(
-    program: Path = PROGRAM, name: str = "VaultDB", commit: str = "HEAD", *, is_kept: bool = False
+    program: Path = PROGRAM,
+    name: str = "VaultDB",
+    commit: str = "HEAD",
+    *,
+    is_kept: bool = False,
+    settings: dict[str, str] | None = None,
 ) -> Iterator[SystemUnderTest]:
     """Run five nodes of the checkout `program`. With `is_kept`, a retention rule covers all keys."""
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
     compiled = ", compiled" if any(program.glob("vaultdb/raft/*.so")) else ""
-    with LocalCluster(NODES, program=program) as cluster:
+    with LocalCluster(NODES, program=program, settings=settings) as cluster:
         if is_kept:
             cluster.launch("retention", "set", "", "--all")
         ports = [cluster.ports(node) for node in range(NODES)]
@@ -65,6 +72,7 @@ def vaultdb(
             pids,
             program,
             cluster.leader,
+            cluster=cluster,
         )
 
 
@@ -87,7 +95,7 @@ def etcd() -> Iterator[SystemUnderTest]:
 
         version = output.split()[2]
         yield SystemUnderTest(
-            "etcd", version, {"http": ports}, {"http": EtcdDialect}, pids, leader=cluster.leader, after_writes=restart
+            "etcd", version, {"http": ports}, {"http": EtcdDialect}, pids, None, cluster.leader, restart, cluster
         )
 
 

@@ -9,9 +9,9 @@ from xml.etree import ElementTree
 from bench.harness import tables
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb import chart, main, report
+from bench.perf.ycsb import chart, failover, main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, REDIS, ROWS, YcsbRow
+from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, PUT, REDIS, ROWS, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest
 from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
@@ -59,15 +59,16 @@ def test_versions_are_compared_by_their_medians_with_the_range_of_the_rounds() -
     assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]
 
 
-def test_a_fixed_rate_has_its_own_table_with_three_percentiles() -> None:
+def test_the_summary_has_the_measured_rates_percentiles_and_gaps() -> None:
     rounds = [round_of(4_000, 400), round_of(10, 10), round_of(9_000, 900)]
     found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [round_of(20, 2)]}}
     assert report.tables(found, NAMES) == ""
-    assert report.fixed_rate_table(found).splitlines()[2:] == [
-        "| reads | VaultDB | 2,000 | 400.00 | 4000.00 | 8000.00 |",
-        "| reads | etcd | 10 | 2.00 | 20.00 | 40.00 |",
-        "| writes | VaultDB | 200 | 40.00 | 400.00 | 800.00 |",
-        "| writes | etcd | 1 | 0.20 | 2.00 | 4.00 |",
+    found[YcsbRow(HTTP_LEADER, PUT)] = {"Redis": [round_of(0, 8)], "VaultDB": [round_of(0, 2)]}
+    assert report.summary(found, {"kill": {"etcd": [9, 1, 2]}}, NAMES).splitlines()[2:] == [
+        "| Writes/s, 256 connections to the leader | ≥ 10,000 | 1 | – | 4 |",
+        "| Read latency (ms), median / p99 / p99.9 | < 1 | 400.00 / 4000.0 / 8000.0 | 2.00 / 20.0 / 40.0 | – |",
+        "| Write latency (ms), median / p99 / p99.9 |  | 40.00 / 400.0 / 800.0 | 0.20 / 2.0 / 4.0 | – |",
+        "| Failover (ms): kill | < 1,000 | – | 2 / 9 | – |",
     ]
 
 
@@ -82,10 +83,11 @@ def test_faults_name_their_row_and_system() -> None:
 def test_the_output_fits_the_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
     found = {row: {name: [round_of(1_000)] for name in NAMES} for row in ROWS if not row.setup.rate}
-    fixed = report.fixed_rate_table({YcsbRow(HTTP_FIXED, FIXED): {name: [round_of(10, 1)] for name in NAMES[:2]}})
+    fixed = {YcsbRow(HTTP_FIXED, FIXED): {name: [round_of(10, 1)] for name in NAMES}}
+    summary = report.summary(found | fixed, {fault: {"etcd": [1]} for fault in failover.FAULTS}, NAMES)
     systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in NAMES]
     loading = main.load_table(systems, dict.fromkeys(NAMES, round_of(0, 20).played))
-    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}\n\n{fixed}")
+    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}\n\n{summary}")
     text = page.read_text(encoding="utf-8")
     assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(found)
     assert "| etcd 1.0 | 1,000 |" in text
