@@ -35,7 +35,7 @@ def url() -> Iterator[str]:
 
 
 def test_all_programs_survive_eleven_faults() -> None:
-    found = measure("software-faults", "--rounds", "3", "--seconds", "2").figures
+    found = measure("software-faults", "--rounds", "3").figures
     assert found["leaders_killed"] == found["leaders_frozen"] == found["leaders_cut_off"] == 3
     assert found["quorums_lost"] == 2
     for name, program in PROGRAMS.items():
