@@ -19,7 +19,7 @@ help: ## list these targets
 	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
 	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
-# `test` takes about three minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` and
+# `test` takes about four minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` and
 # `test-release` share the tests with the marker `long`; tests/conftest.py says which those are.
 # There are more workers than cores, because many tests wait for real processes. With still more, the nodes of the long
 # tests would get too little processor time to meet their deadlines. Bytecode is cached even if the environment disables

@@ -34,7 +34,7 @@ _STORAGE = {
     "buffer_interval_ms": int(os.environ.get("BUFFER_INTERVAL_MS", "0")) or None,
 }
 _STATE = Path("state.json")
-"""What the trading node had in memory after its last batch."""
+"""This file holds the trading node's in-memory state after its last batch."""
 _DEPTH = 1_000_000
 """The size of a quote is this plus its number."""
 _SIZE = 1_000
