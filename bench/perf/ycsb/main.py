@@ -286,6 +286,8 @@ def main() -> int:
         )
     if arguments.update and arguments.compare:
         parser.error("--update cannot be combined with --compare, because the manual does not compare releases")
+    if arguments.update and arguments.set:
+        parser.error("--update cannot be combined with --set, because the page describes the default settings")
     if arguments.update and seconds < ROUND_S:
         parser.error(f"--seconds is {seconds:g}, but published figures need rounds of at least {ROUND_S:g} s")
     rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS

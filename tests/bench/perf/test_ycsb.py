@@ -85,11 +85,14 @@ def test_each_round_books_new_fills_at_the_leader(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
-def test_short_rounds_are_not_published(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr("sys.argv", ["ycsb", "--seconds", "2.9", "--update", "page.md"])
+@pytest.mark.parametrize(
+    ("option", "reason"), [("--seconds=2.9", "at least 3 s"), ("--set=api.fast_path=false", "default settings")]
+)
+def test_short_rounds_and_other_settings_are_not_published(monkeypatch, capsys, option, reason) -> None:
+    monkeypatch.setattr("sys.argv", ["ycsb", option, "--update", "page.md"])
     with pytest.raises(SystemExit, match="2"):
         main.main()
-    assert "at least 3 s" in capsys.readouterr().err
+    assert reason in capsys.readouterr().err
 
 
 @pytest.mark.long
