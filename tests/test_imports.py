@@ -126,6 +126,7 @@ PURE_MODULES = {
     "types",
     "typing",
     "vaultdb",
+    "zlib",
 }
 
 ONLY_IN = {

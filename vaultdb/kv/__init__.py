@@ -10,6 +10,7 @@ Start with `machine`, which applies committed entries. The other modules are its
     pages, page_table             the stored form of collections, and the ownership and removal of their pages
     leases, deadlines, expiry     keys with a limited lifetime
     deduplication, sessions       exactly-once writes; `put_runs` is their fast path
+    turns, waiters                the order in which competing transactions and blocked pops are served
     budget                        limits on the work of all commands of one entry
     state, write_buffer, rows     the stored state, the changes not yet written, and the formats of bookkeeping rows
     recorded_time                 the wall-clock time of each revision

@@ -22,6 +22,7 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
     0x02 "w"                               the same for the next revision
+    0x02 "x" instance number               a blocked pop, in msgpack: the fields of `Waiter` (kv/waiters.py)
     0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
                                            (data), "k", "l", "o", "r" or "s", may be due at the deadline
     0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues
@@ -70,6 +71,7 @@ GARBAGE = b"g"
 PAGES = b"\x02p"
 PAGES_END = b"\x02q"
 WAITING_LINE = b"\x02q"
+WAITERS = b"\x02x"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"

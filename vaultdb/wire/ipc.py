@@ -211,7 +211,7 @@ class Results(Message, tag=14):
     instance_id: int
     rows: list[Any]
     """Each is a `Result` (kv/store.py). Its outcome is DONE, REFUSED for a malformed command, or FAILED. A request
-    number of -n announces the turn of the ticket n (kv/turns.py).
+    number of -n announces the turn of the ticket n, and one of 0 brings news about holds and waiters (kv/turns.py).
     """
     arrived_ns: int = 0
     """The earliest time at which the entries may have reached storage, or 0 if that is unknown."""

@@ -45,7 +45,7 @@ def test_nodes_take_turns_without_polling(monkeypatch: pytest.MonkeyPatch, third
             clients[2].connections.transactions.script_process.close()
         shares = Counter(order[total] for total in sorted(order)[-33:-3])
         assert shares == {0: 10, 1: 10, 2: 10}
-        await until(lambda: not node.turn_listeners)
+        await until(lambda: not node.gate.turn_listeners)
 
     asyncio.run(run())
 

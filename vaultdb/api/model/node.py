@@ -212,11 +212,22 @@ class Node(KeyAccess, Administration, Protocol):
         ...
 
 
+class Gate(Protocol):
+    """The turns, holds and blocked pops of the cluster. `WriteGate` implements it, and documents the members."""
+
+    turn_listeners: dict[int, Callable[[], None]]
+    awaited_keys: frozenset[bytes]
+
+    def when_in_force(self, hold_id: tuple[int, int], callback: Callable[[], None]) -> None: ...
+
+
 class UnrestrictedNode(Node, Protocol):
     """The operations that a front end uses for all its clients together. The gateway documents them."""
 
     instance_id: int
-    turn_listeners: dict[int, Callable[[], None]]
+
+    @property
+    def gate(self) -> Gate: ...
 
     async def revision(self) -> int: ...
 

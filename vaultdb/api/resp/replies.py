@@ -58,6 +58,10 @@ class CommandError(Exception):
     """A command failed without any effect. The message is sent to the client, and begins with the error code."""
 
 
+class LimitExceeded(CommandError):
+    """A command that Redis would execute has exceeded one of our limits. Its whole transaction fails."""
+
+
 OK = EncodedReply(b"+OK\r\n")
 QUEUED = EncodedReply(b"+QUEUED\r\n")
 NULL_ARRAY = EncodedReply(b"*-1\r\n")
@@ -129,7 +133,7 @@ class ReplyLimit:
         """Return `part`, or raise CommandError if it does not fit."""
         self._remaining_bytes -= reply_bytes(part)
         if self._remaining_bytes < 0:
-            raise CommandError(REPLY_TOO_LARGE)
+            raise LimitExceeded(REPLY_TOO_LARGE)
         return part
 
     def call(self, handler: Callable[[], Reply]) -> Reply:

@@ -1,0 +1,94 @@
+"""The blocked pops of all nodes, oldest first. The waiting line (turns.py) uses them to decide who is served next.
+
+A transaction whose only comparison is [key, WAIT, EQUAL, [instance_id, number, hold_ms, ttl_ms, kind, keys]] registers
+a ticket as waiting until one of `keys` holds a collection of the type `kind`. Sending it again renews the registration,
+which keeps its place. A registration that has expired is removed when it is next looked at.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from msgspec import msgpack
+
+from vaultdb.kv import rows
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.store import VALUE_FIELD
+
+WAITERS_MAX = 1_024
+"""This limit is part of the command format. Further waiters are not registered, and so have no precedence."""
+
+TicketId = tuple[int, int]
+"""The instance id of an api process, and a number that it has chosen."""
+
+
+class Waiter(NamedTuple):
+    place: int
+    id: TicketId
+    hold_ms: int
+    deadline_ms: int
+    kind: str
+    keys: list[bytes]
+
+
+class WaiterTable:
+    """The registrations. Each is stored in a row of its own, and cached here."""
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self._state = state
+        self.by_id: dict[TicketId, Waiter] = {}
+        self.by_key: dict[bytes, dict[TicketId, None]] = {}
+        self.have_keys_changed = False
+        """Whether `by_key` has gained or lost a key. This is not part of the replicated state."""
+        self.reload()
+
+    def reload(self) -> None:
+        self.by_id, self.by_key = {}, {}
+        for _, row in self._state.rows_in(rows.WAITERS, end_of_prefix(rows.WAITERS), WAITERS_MAX):
+            place, (instance_id, number), *rest = msgpack.decode(row)
+            self._index(Waiter(place, (instance_id, number), *rest))
+
+    def register(self, operand: list[Any]) -> None:
+        instance_id, number, hold_ms, ttl_ms, kind, keys = operand
+        now_ms, ticket_id = self._state.clock_ms, (instance_id, number)
+        known = self.by_id.get(ticket_id)
+        self.remove([one.id for one in self.by_id.values() if one.deadline_ms <= now_ms or one is known])
+        if len(self.by_id) < WAITERS_MAX:
+            place = 1 + max([one.place for one in self.by_id.values()], default=0) if known is None else known.place
+            waiter = Waiter(place, ticket_id, hold_ms, now_ms + ttl_ms, kind, [*dict.fromkeys(keys)])
+            self._state.set_row(_row_key(ticket_id), msgpack.encode([*waiter]))
+            self._index(waiter)
+
+    def remove(self, ticket_ids: Iterable[TicketId]) -> list[bytes]:
+        """Remove the registrations of these tickets, and return the keys for which they were waiting."""
+        keys: list[bytes] = []
+        for ticket_id in ticket_ids:
+            self._state.set_row(_row_key(ticket_id), None)
+            for key in self.by_id.pop(ticket_id).keys:
+                keys.append(key)
+                del self.by_key[key][ticket_id]
+                if not self.by_key[key]:
+                    del self.by_key[key]
+                    self.have_keys_changed = True
+        return keys
+
+    def next_for(self, key: bytes) -> Waiter | None:
+        """Return the oldest waiter that could take an element from `key` now."""
+        self.remove([one for one in self.by_key.get(key, {}) if self.by_id[one].deadline_ms <= self._state.clock_ms])
+        found = self._state.read(key) if key in self.by_key else None
+        if found is None or (summary := parse_summary(found[VALUE_FIELD])) is None:
+            return None
+        return min([self.by_id[one] for one in self.by_key[key] if self.by_id[one].kind == summary.kind], default=None)
+
+    def _index(self, waiter: Waiter) -> None:
+        self.by_id[waiter.id] = waiter
+        for key in waiter.keys:
+            self.have_keys_changed |= key not in self.by_key
+            self.by_key.setdefault(key, {})[waiter.id] = None
+
+
+def _row_key(ticket_id: TicketId) -> bytes:
+    return rows.WAITERS + rows.number(ticket_id[0]) + rows.number(ticket_id[1])
