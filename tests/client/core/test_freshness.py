@@ -216,7 +216,7 @@ def test_a_large_event_on_a_slow_link_is_not_mistaken_for_a_stall() -> None:
             return ()
 
     cluster = SlowLink()
-    assert cluster.seconds_to_leave(cluster.watcher(), 10) is None
+    assert cluster.seconds_to_leave(cluster.watcher(), 60) is None
 
 
 def test_a_watch_gets_through_if_every_node_is_slow_to_begin() -> None:

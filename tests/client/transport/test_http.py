@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
+from concurrent.futures import Executor
 
 import pytest
 
 from vaultdb.client._core.nodes import NodeEndpoint
-from vaultdb.client._core.requests import Delete, Get, GetMany, HistoryRequest, Increment, Put, ReadLevel, WriteId
+from vaultdb.client._core.requests import (
+    Delete,
+    Get,
+    GetMany,
+    HistoryRequest,
+    Increment,
+    Put,
+    RawEvent,
+    ReadLevel,
+    WriteId,
+)
 from vaultdb.client._transport.http_format import RawResponse, SseParser, decode_response, encode_request
 from vaultdb.client._transport.native_format import INCOMPLETE
 from vaultdb.client._transport.wires import HttpWire
@@ -172,3 +184,22 @@ def test_events_can_be_split_anywhere() -> None:
     assert compacted.value.about == {"oldest_revision": 9}
     with pytest.raises(Unavailable, match="too slow"):
         events.feed(b'event: dropped\ndata: {"reason":"too slow"}\n\n')
+
+
+def bytes_allocated_per_byte_of_a_large_event() -> float:
+    value, parser, events, allocated = "x" * (1 << 22), SseParser(), list[RawEvent](), 0
+    document = {"revision": 2, "previous": 1, "changes": [{"key": "a", "value": value}]}
+    text = b"id: 2\nevent: change\ndata: %b\n\n" % json.dumps(document).encode()
+    tracemalloc.start()
+    for at in range(0, len(text), 1 << 14):
+        before, _ = tracemalloc.get_traced_memory()
+        tracemalloc.reset_peak()
+        events += parser.feed(text[at : at + (1 << 14)])
+        allocated += tracemalloc.get_traced_memory()[1] - before
+    tracemalloc.stop()
+    assert [event.changes for event in events] == [[("a", value.encode())]]
+    return allocated / len(text)
+
+
+def test_a_large_event_is_not_copied_for_each_of_its_parts(fresh_process: Executor) -> None:
+    assert fresh_process.submit(bytes_allocated_per_byte_of_a_large_event).result() < 20

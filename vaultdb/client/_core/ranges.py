@@ -238,8 +238,8 @@ class ResumingWatcher:
                 self._advanced_ns, self._patience_s = now_ns, _PATIENCE_S_MIN
             elif self._target is None:
                 self._patience_s = _PATIENCE_S_MIN
-        elif stream.received_bytes != self._received_bytes:
-            self._received_ns = self._advanced_ns = now_ns
+        elif stream.received_bytes != self._received_bytes:  # Another node would send the large event from its start.
+            self._received_ns = self._advanced_ns = self._behind_ns = now_ns
         self._received_bytes = stream.received_bytes
         if self._is_lagging(now_ns) or self._patience_left_s(self._received_ns) <= 0:
             self._abandon_node(self._received_ns)
