@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import dataclasses
 import pickle
+import re
 import sys
+from datetime import date
 from decimal import Decimal
 from typing import Any
 
+import numpy as np
+import pydantic
 import pytest
 
 from vaultdb import Client
@@ -113,6 +118,27 @@ def test_the_error_for_a_numeric_price_suggests_a_suitable_codec() -> None:
             calls(codec).encode(100.5)
     with pytest.raises(BadRequest, match="codec=TEXT"):
         calls(BYTES).encode("100.5")
+
+
+@dataclasses.dataclass
+class Order:
+    size: int
+
+
+class Fill(pydantic.BaseModel):
+    price: Decimal
+
+
+@pytest.mark.parametrize("value", [Order(5), Fill(price=Decimal(1)), np.int64(5), np.ones(2), date(2026, 1, 2)])
+def test_following_the_remedy_for_an_unsupported_value_stores_it(value: Any) -> None:
+    for codec in (BYTES, TEXT, JSON, DECIMAL_JSON, MSGPACK):
+        is_document = codec not in (BYTES, TEXT)
+        with pytest.raises(BadRequest, match="Codec of your own" if is_document else "codec=JSON") as raised:
+            calls(codec).encode({"a": [value]} if is_document else value)
+        (remedy,) = re.findall(r"convert it with (\S+\))", str(raised.value))
+        converted = eval(remedy, {"dataclasses": dataclasses, "value": value})
+        both = calls(codec if is_document else JSON)
+        assert both.decode("k", both.encode(converted)) == converted
 
 
 def test_a_missing_msgpack_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

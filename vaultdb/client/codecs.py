@@ -35,9 +35,23 @@ class Codec(NamedTuple, Generic[V]):
         return self.name if globals().get(self.name) is self else (Codec, tuple(self))
 
 
+_CONVERSIONS = {
+    "__dataclass_fields__": "dataclasses.asdict(value)",
+    "model_dump": 'value.model_dump(mode="json")',
+    "tolist": "value.tolist()",
+    "isoformat": "value.isoformat()",
+}
+"""How to convert a value to a document, by an attribute of its type. NumPy's arrays and scalars both have `tolist`."""
+
+
+def _conversion(value: object) -> str | None:
+    return next((f"convert it with {call}" for name, call in _CONVERSIONS.items() if hasattr(type(value), name)), None)
+
+
 def _encode_bytes(value: bytes) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
-        codec = "codec=TEXT" if isinstance(value, str) else "codec=JSON, or pass str(value) and use codec=TEXT"
+        remedy = f"and {how}" if (how := _conversion(value)) else "or pass str(value) and use codec=TEXT"
+        codec = "codec=TEXT" if isinstance(value, str) else f"codec=JSON, {remedy}"
         raise BadRequest(
             f"without a codec, a value must be bytes, not {type(value).__name__}; create the client with {codec}"
         )
@@ -46,9 +60,8 @@ def _encode_bytes(value: bytes) -> bytes:
 
 def _encode_text(value: str) -> bytes:
     if not isinstance(value, str):
-        raise BadRequest(
-            f"the TEXT codec requires a str, not {type(value).__name__}; convert it with str(value), or use codec=JSON"
-        )
+        remedy = f"{how}, and" if (how := _conversion(value)) else "convert it with str(value), or"
+        raise BadRequest(f"the TEXT codec requires a str, not {type(value).__name__}; {remedy} use codec=JSON")
     return value.encode()
 
 
@@ -91,13 +104,14 @@ def _json_text(value: Any, default: Callable[[Any], Any]) -> str:
     return encoded
 
 
-def _refuse_in_json(value: object) -> NoReturn:
-    hint = "; use codec=DECIMAL_JSON" if isinstance(value, Decimal) else ""
-    raise TypeError(f"the type {type(value).__name__!r} is not supported{hint}")
+def _refuse(value: object) -> NoReturn:
+    remedy = "use codec=DECIMAL_JSON" if isinstance(value, Decimal) else _conversion(value)
+    remedy = remedy or "convert it to a dict, list or str"
+    raise TypeError(f"this {type(value).__name__!r} is not supported; {remedy}, or define a Codec of your own")
 
 
 def _encode_json(value: Any) -> bytes:
-    return _json_text(value, _refuse_in_json).encode()
+    return _json_text(value, _refuse).encode()
 
 
 def _encode_decimal_json(value: Any) -> bytes:
@@ -108,7 +122,7 @@ def _encode_decimal_json(value: Any) -> bytes:
 
     def placeholder(item: object) -> str:
         if not isinstance(item, Decimal):
-            _refuse_in_json(item)
+            _refuse(item)
         numbers.append(_decimal_text(item))
         return _PLACEHOLDER
 
@@ -131,7 +145,7 @@ def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
 
 
 def _encode_msgpack(value: Any) -> bytes:
-    packed: bytes = msgpack().packb(value)
+    packed: bytes = msgpack().packb(value, default=_refuse)
     _decode_msgpack(packed)  # a tuple can be written as the key of a dictionary, but not read
     return packed
 
