@@ -50,6 +50,16 @@ def test_equality_bytes_and_missing_keys_compare_as_bytes(client: Any) -> None:
     assert holds(client.using(codec=TEXT), POSITION.value < "500")
 
 
+def test_a_decimal_codec_tests_numbers_for_equality_as_numbers(client: Any) -> None:
+    client.put("position", b"0.00")
+    for codec in (DECIMAL, DECIMAL_JSON, OWN_DECIMAL):
+        value = Key("position", codec=codec).value
+        for zero in (0, 0.0, Decimal("-0.0"), np.int64(0)):
+            assert (holds(client, value == zero), holds(client, value != zero)) == (True, False)
+        assert holds(client, value != Decimal("0.001"))
+    assert holds(client, Key("position", codec=DECIMAL_JSON).value != "0.00")
+
+
 def test_a_non_numeric_value_fails_the_transaction(client: Any) -> None:
     client.put("position", b"flat")
     with pytest.raises(NotANumber, match=r"compare\[0\].*position.*flat"):

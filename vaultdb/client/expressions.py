@@ -24,7 +24,7 @@ from vaultdb.client._core.requests import (
     seconds_of,
 )
 from vaultdb.client._core.retry_log import RetryLog
-from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text
+from vaultdb.client.codecs import Codec, codec_of, preserves_order, reads_decimal_text, reads_decimals
 from vaultdb.errors import BadRequest
 
 _log = RetryLog()
@@ -89,8 +89,9 @@ class Key:
     @property
     def value(self) -> Operand:
         """The key's value. `<`, `<=`, `>` and `>=` compare a number numerically, and the transaction fails with
-        NotANumber if the stored value is not a number. With the codec DECIMAL, so do `==` and `!=`. Everything else is
-        compared byte by byte. A missing key differs from every value, and is neither less nor greater.
+        NotANumber if the stored value is not a number. So do `==` and `!=` if the codec reads Decimals, as DECIMAL and
+        DECIMAL_JSON do. Everything else is compared byte by byte. A missing key differs from every value, and is
+        neither less nor greater.
 
         Comparing with a number raises BadRequest if the codec is binary and does not preserve numeric order.
         """
@@ -153,10 +154,11 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
     """Return the comparison with its operand encoded for the server. Raises BadRequest."""
     name, what, relation, operand = comparison
     is_number = isinstance(operand, Number) and not isinstance(operand, bool)
-    if what == "value" and is_number and (relation not in ("=", "!=") or codec is DECIMAL):
+    is_ordering = relation not in ("=", "!=")
+    if what == "value" and is_number and (is_ordering or reads_decimals(codec)):
         if reads_decimal_text(codec):
             return comparison._replace(what="number", operand=str(operand))
-        if not preserves_order(codec):
+        if is_ordering and not preserves_order(codec):
             raise BadRequest(
                 f"cannot compare {name!r} with a number, because the server cannot read numbers encoded by the"
                 f" {codec.name} codec; use `client.using(codec=JSON)` to write and compare this key"
