@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import os
 import threading
+from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -14,7 +16,7 @@ from tests.client.conftest import HISTORY_REVISIONS
 from tests.client.scripted import Cluster, Stream, led_by
 from tests.processes import wait_until
 from vaultdb import Client, errors
-from vaultdb.client import JSON, TEXT, Event
+from vaultdb.client import JSON, TEXT, Codec, Entry, Event
 from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.requests import (
@@ -148,6 +150,41 @@ def test_changing_a_returned_value_does_not_change_the_mirror(any_client: Any) -
         for value in (mirror["c/loaded"], mirror["c/watched"], *mirror.values(), *mirror.snapshot().values.values()):
             value["limits"].append(9_999)
         assert mirror == client.snapshot("c/").values
+
+
+@dataclass(frozen=True)
+class Limit:
+    size: Any = field(hash=False)
+
+
+@dataclass(unsafe_hash=True)
+class Order:
+    size: int
+
+
+@pytest.mark.parametrize(
+    ("decode", "is_shared"),
+    [
+        (lambda _: Limit(Entry("a", Decimal(1), 1)), True),
+        (lambda _: Limit([500]), False),
+        (lambda _: Order(5), False),
+        (lambda _: (1, frozenset([Order(5)])), False),
+        (lambda _: (threading.Event(),), False),
+    ],
+)
+def test_a_value_is_shared_only_if_no_part_of_it_can_change(any_client: Any, decode: Any, is_shared: bool) -> None:
+    any_client.put("c/a", b"")
+    with any_client.using(codec=Codec("OWN", bytes, decode)).mirror("c/") as mirror:
+        assert (mirror["c/a"] is mirror["c/a"]) == is_shared
+
+
+def test_changing_the_error_for_a_value_does_not_change_the_mirror(any_client: Any) -> None:
+    any_client.put("c/a", b"{")
+    with any_client.using(codec=JSON).mirror("c/") as mirror:
+        for _ in range(2):
+            with pytest.raises(errors.Unreadable) as raised:
+                mirror["c/a"]
+            assert raised.value.about.pop("key") == "c/a"
 
 
 def test_keys_can_be_deleted_during_an_iteration(any_client: Any) -> None:

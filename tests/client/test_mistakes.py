@@ -4,6 +4,7 @@ The scenarios are coroutines that serve both clients. With Client, they never su
 """
 
 import asyncio
+import copy
 import gc
 import inspect
 import itertools
@@ -17,7 +18,8 @@ import pytest
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client import JSON, Key
-from vaultdb.errors import VaultError
+from vaultdb.client._core import retry_log
+from vaultdb.errors import Taken, VaultError
 
 LONG_S = 3_600
 
@@ -324,6 +326,55 @@ def test_a_block_is_entered_exactly_once(any_client, caplog, subject_type):
     assert "had no effect" in caplog.text
     with (block := subject.open()), pytest.raises(VaultError, match="only once"):
         block.__enter__()
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_no_object_that_owns_something_can_be_copied(memory_node, kind):
+    async def refuse(*objects):
+        for one, make_copy in itertools.product(objects, (copy.copy, copy.deepcopy)):
+            with pytest.raises(TypeError, match="cannot be copied or pickled; "):
+                make_copy(one)
+
+    async def main():
+        async with entered(kind(memory_node.address, codec=JSON)) as client:
+            for subject_type in TABLE:
+                await subject_type(client, other).inside(refuse)
+            async with entered(block := client.batch()):
+                await refuse(block, client.scan(), client.changes())
+
+    with Client(memory_node.address) as other:
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+@pytest.mark.parametrize("call", [("consume", "t/", "desk"), ("lock", "desk"), ("elect", "desk", "ann")])
+def test_nobody_waits_for_their_own_lock_forever(memory_node, monkeypatch, kind, call):
+    """A notebook may create the client again, too."""
+
+    def block():
+        return entered(getattr(kind(memory_node.address), call[0])(*call[1:], ttl_s=LONG_S))
+
+    async def main():
+        async with block():
+            with pytest.raises(Taken, match=r"this process \(close the earlier consumer"):
+                await block().__aenter__()
+
+    monkeypatch.setattr(retry_log, "QUIET_S", 0)
+    asyncio.run(main())
+
+
+def test_a_thread_waits_for_a_consumer_that_it_has_passed_on(memory_node, monkeypatch, caplog):
+    def take_over():
+        asyncio.run(until(lambda: "which is this process" in caplog.text))
+        first.close()
+
+    monkeypatch.setattr(retry_log, "QUIET_S", 0)
+    with Client(memory_node.address) as client, ThreadPoolExecutor(1) as pool:
+        first = client.consume("t/", "desk", ttl_s=LONG_S)
+        pool.submit(first.poll, wait_s=0).result()
+        closing = pool.submit(take_over)
+        client.consume("t/", "desk", ttl_s=LONG_S).close()
+        closing.result()
 
 
 def test_a_lock_can_decorate_a_function(memory_node, caplog):

@@ -1,8 +1,11 @@
 """All work of a transaction function is committed with it, once, and the function finishes beside other writers."""
 
 import asyncio
+import gc
 import itertools
+import os
 import threading
+import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
@@ -96,11 +99,22 @@ class Ledger:
         await credit(self.tx)
 
 
+class Desk:
+    def __init__(self, ledgers):
+        self.ledgers = ledgers
+
+    async def credit(self):
+        await self.ledgers[0].credit()
+
+
 UNFINISHED = {
     "decorated helper": lambda tx, _: bool(traced(tx)),
     "decorated helper with a keyword": lambda tx, _: bool(traced(tx=tx)),
     "decorated task": lambda tx, _: bool(asyncio.ensure_future(traced(tx))),
     "method": lambda tx, _: bool(Ledger(tx).credit()),
+    "method of a part": lambda tx, _: bool(Desk([Ledger(tx)]).credit()),
+    "gathered methods": lambda tx, _: bool(asyncio.gather(Ledger(tx).credit(), Desk([Ledger(tx)]).credit())),
+    "callback": lambda tx, _: bool(asyncio.get_running_loop().call_soon(tx.delete, "a")),
     "returned method": lambda tx, _: [Ledger(tx).credit()],
     "get": lambda tx, _: bool(tx.get("a")),
     "get_many": lambda tx, _: tx.get_many(["a"]),
@@ -150,6 +164,86 @@ def test_a_task_that_merely_shares_an_object_with_the_function_is_accepted(memor
 
     run_async(memory_node, function)
     assert other.get("credit") == 1
+
+
+def test_a_late_call_of_a_nested_function_fails_the_outer_one_unless_its_writes_were_discarded(client):
+    def function(tx, fails):
+        def nested(inner):
+            kept.append(inner)
+            if fails:
+                raise LookupError
+
+        kept = []
+        tx.increment("runs")
+        with suppress(LookupError):
+            client.transact(nested)
+        with pytest.raises(BadRequest, match="has ended"):
+            kept[0].put("late", 1)
+
+    client.transact(function, fails=True)
+    with pytest.raises(BadRequest, match=r"before tx\.put\(\) had finished"):
+        client.transact(function, fails=False)
+    assert client.snapshot().values == {"runs": 1}
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_every_late_call_is_logged(memory_node, caplog, fails):
+    kept = []
+
+    def function(tx, _):
+        kept.append(tx)
+        if fails:
+            raise LookupError
+
+    with suppress(LookupError):
+        run_async(memory_node, function)
+    with pytest.raises(BadRequest):
+        kept[0].put("a", 1)
+    with pytest.raises(BadRequest):
+        kept[0].scan()
+    kept[0].get("a").close()
+    assert caplog.text.count("this transaction has ended") == caplog.text.count(f"{__file__}:") == 3
+
+
+def test_a_forked_child_can_neither_use_nor_commit_the_transaction(client, caplog):
+    parent, refusals = os.getpid(), []
+
+    def function(tx):
+        tx.increment("n")
+        if child := os.fork():
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        with suppress(BadRequest):
+            tx.put("lost", 1)
+        refusals.append("after a fork" in caplog.text)
+        return None
+
+    try:
+        assert client.transact(function) == 2
+    except BadRequest as error:
+        refusals.append("after a fork" in str(error))
+    finally:
+        if os.getpid() != parent:
+            os._exit(sum(refusals))
+    assert client.snapshot().values == {"n": 1}
+
+
+def test_the_warnings_about_forgotten_awaits_are_unchanged(client):
+    client.transact(lambda tx: tx.put("a", 1))
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("default")
+        traced()
+        traced()
+        with pytest.raises(BadRequest, match=r"before traced\(\) had finished"):
+            client.transact(lambda tx: bool(traced(tx)))
+    assert [one.filename for one in caught] == [__file__] * 3
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_coroutine_that_the_garbage_collector_finds_does_not_fail_a_transaction(client):
+    cycles = [[traced()]]
+    cycles[0].append(cycles[0])
+    client.transact(lambda tx: (cycles.clear(), gc.collect(), tx.put("a", 1)))
+    assert client.get("a") == 1
 
 
 def test_only_seek_allows_an_entry_again(client):

@@ -58,6 +58,7 @@ class AsyncClient(BaseClient[V]):
 
     _Pool = AsyncConnectionPool
     _Batcher = AsyncBatcher
+    _current = staticmethod(asyncio.current_task)
 
     @overload
     def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> AsyncClient[V]: ...
@@ -163,7 +164,7 @@ class AsyncClient(BaseClient[V]):
         and cancelled at the end of the `with`.
         """
         on_change = callbacks.for_async("on_change", on_change)
-        copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, asyncio.current_task)
+        copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, self._current)
         await self._run(copy.start(max_staleness_s))
         tasks = [event_loops.start(self._execute(steps), name) for name, steps in copy.background_work().items()]
         tasks[0].add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
@@ -454,7 +455,8 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncIterator[Lock]:
         """Acquire an exclusive lock for the duration of the `with`. Raises Taken if it is not free within `wait_s`."""
         on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
+        steps = acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost, self._current)
+        async with self._keep_alive(steps) as lock:
             yield lock
 
     @entered_once
@@ -470,9 +472,8 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncIterator[Lock]:
         """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
         on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._keep_alive(
-            acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)
-        ) as lock:
+        steps = acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost, self._current)
+        async with self._keep_alive(steps) as lock:
             yield lock
 
     @asynccontextmanager

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
 from vaultdb.client._core import scopes
+from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher
@@ -43,6 +44,8 @@ class BaseClient(Generic[V]):
 
     _Pool: Any
     _Batcher: Any
+    _current: Callable[[], object]
+    """Returns the current thread or task."""
 
     def __init__(
         self,
@@ -137,7 +140,7 @@ def exclusive(lock: threading.Lock) -> threading.Lock:
     return lock
 
 
-class BaseScanIterator(Generic[V]):
+class BaseScanIterator(Uncopyable, Generic[V]):
     """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails; start a new scan
     then.
     """
@@ -161,7 +164,7 @@ class BaseScanIterator(Generic[V]):
         return None
 
 
-class BaseWatchIterator(Generic[V]):
+class BaseWatchIterator(Uncopyable, Generic[V]):
     """Iterates over the events of a watch.
 
     Raises Unreadable once for each value that the codec cannot read. The iteration can be continued after that, and the

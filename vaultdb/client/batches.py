@@ -52,7 +52,7 @@ class PendingResult(Generic[T]):
         self._value, self._error = value, error
 
 
-class BatchBuilder(Generic[V]):
+class BatchBuilder(blocks.Uncopyable, Generic[V]):
     """Collects the operations of a batch. Each method returns a PendingResult.
 
     Writes take effect in order. It is undefined which writes of the same batch a get sees.

@@ -58,6 +58,7 @@ class Client(BaseClient[V]):
 
     _Pool = BlockingConnectionPool
     _Batcher = BlockingBatcher
+    _current = staticmethod(threading.current_thread)
 
     @overload
     def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> Client[V]: ...

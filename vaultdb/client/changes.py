@@ -6,6 +6,7 @@ import threading
 from collections import deque
 from typing import Any, Generic, Protocol, Self
 
+from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.history import ChangePages
 from vaultdb.client.base import V, exclusive
 from vaultdb.client.values import Change
@@ -19,7 +20,7 @@ class TextFile(Protocol):
         """Write the text. The result is ignored."""
 
 
-class _BaseChangeIterator(Generic[V]):
+class _BaseChangeIterator(Uncopyable, Generic[V]):
     """Iterates over the changes of a range, oldest first.
 
     Raises Unreadable for a value that the codec cannot read. The iteration can be continued after that.

@@ -14,6 +14,7 @@ from typing import Any, Generic, NamedTuple, Self
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core import retry_log
+from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.ranges import read_range
 from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
@@ -67,7 +68,7 @@ class _Commit(NamedTuple):
     """The first entry that the program has named in this commit, or None if it has named none."""
 
 
-class BaseConsumer(Generic[V]):
+class BaseConsumer(Uncopyable, Generic[V]):
     """The logic that Consumer and AsyncConsumer share. It does no I/O."""
 
     _lock: Lock
@@ -117,7 +118,7 @@ class BaseConsumer(Generic[V]):
         """Acquire the consumer's lock, waiting if necessary, and read its stored position. A missing position is stored
         as 0, so that `consumers` lists the new consumer and its lag.
         """
-        lock = yield from acquire_lock(self._calls, self._key, *self._lock_options, None)
+        lock = yield from acquire_lock(self._calls, self._key, *self._lock_options, None, self._client._current)
         key = Key(self._key, codec=BYTES)
         # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
         read = [key.get(), Key(self.prefix).last_number()]
@@ -164,6 +165,7 @@ class BaseConsumer(Generic[V]):
                 self._has_committed_batch = False
                 while not self._is_closed:
                     self._check()
+                    self._lock._user = self._client._current()
                     if (entries := self._take(limit)) or is_over:
                         return entries
                     was_live = self._reader.is_live

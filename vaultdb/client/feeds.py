@@ -49,7 +49,7 @@ def _replace(earlier: _Update, later: _Update) -> _Update:
     return place, put_ns, data, earlier_data is None or was_deleted or is_deleted
 
 
-class BaseFeed(Generic[V]):
+class BaseFeed(blocks.Uncopyable, Generic[V]):
     """The logic that Feed and AsyncFeed share. Each put or deletion is counted in exactly one of `pending`, `written`,
     `replaced` and `dropped`.
     """

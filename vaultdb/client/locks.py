@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import contextlib
 import math
+import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from vaultdb.client._core import blocks, callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
@@ -45,7 +48,7 @@ GRACE_S = 2.0
 """How long after `wait_s` the nodes may still answer, so that even `wait_s=0` survives a leader election."""
 
 
-class Lease:
+class Lease(blocks.Uncopyable):
     """A lease that the client renews in the background. Keys that are put with it, as in `client.put(key, value,
     lease=lease)`, are deleted when it ends.
     """
@@ -151,6 +154,8 @@ class Lock(Lease):
     """The fencing token, which is the revision at which the lock was acquired. An external resource can refuse tokens
     smaller than the greatest it has seen.
     """
+    _user: object = None
+    """The thread or task that acquired the lock, or that last read from its consumer."""
 
     @property
     def held(self) -> Comparison:
@@ -163,6 +168,10 @@ class Lock(Lease):
         return f"{self.key} (token {self.token})"
 
 
+_own_locks: WeakValueDictionary[tuple[str, int, str], Lock] = WeakValueDictionary()
+"""The locks that the clients of this process have acquired, by key, token and owner."""
+
+
 def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
     ttl_s = seconds_of("ttl_s", ttl_s)
     started_ns = calls.executor.now_ns()
@@ -171,10 +180,16 @@ def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: O
 
 
 def acquire_lock(
-    calls: ClientCalls[Any], name: str, owner: str, ttl_s: float, wait_s: float | None, on_lost: OnLost | None
+    calls: ClientCalls[Any],
+    name: str,
+    owner: str,
+    ttl_s: float,
+    wait_s: float | None,
+    on_lost: OnLost | None,
+    current: Callable[[], object] = threading.current_thread,
 ) -> Steps[Lock]:
-    """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit. Raises Taken, or
-    Unavailable if the cluster does not answer in time.
+    """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit, unless the holder is
+    the `current` thread or task. Raises Taken, or Unavailable if the cluster does not answer in time.
     """
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
@@ -185,11 +200,12 @@ def acquire_lock(
         assert isinstance(answer.result, KeyState)
         if answer.result.value is not None:
             holder = answer.result.value.decode(errors="replace")
-            if wait.left_s <= 0:
-                raise Taken(f"cannot acquire the lock, because {key} is held by {holder}").naming(
-                    key=key, holder=holder
-                )
-            yield from wait.until_free(answer.revision, holder)
+            own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
+            if own is not None and own.is_held:
+                reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
+            if wait.left_s <= 0 or wait.is_hopeless(own, current()):
+                raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
+            yield from wait.until_free(answer.revision, partial(wait.is_hopeless, own, current()), reason)
             continue
         lock = yield from grant_lease(Lock, wait.calls(), ttl_s, on_lost)
         try:
@@ -205,7 +221,8 @@ def acquire_lock(
             raise
         assert isinstance(attempt.result, TxnReply)
         if attempt.result.succeeded:
-            lock.key, lock.token = key, attempt.revision
+            lock.key, lock.token, lock._user = key, attempt.revision, current()
+            _own_locks[key, lock.token, owner] = lock
             return lock
         yield from lock._release(wait.calls().timeout_s)
 
@@ -228,6 +245,13 @@ class _LockWait:
     def left_s(self) -> float:
         return self._wait_s - self._elapsed_s
 
+    def is_hopeless(self, own: Lock | None, caller: object) -> bool:
+        """Return whether the caller would wait for its own lock forever. A consumer that it has just passed to another
+        thread or task gets some time to be used there.
+        """
+        is_own = own is not None and own.is_held and own._user is caller
+        return is_own and self._wait_s == math.inf and self._elapsed_s >= retry_log.QUIET_S
+
     def calls(self) -> ClientCalls[Any]:
         """Return the client's calls, with the timeout for the next request."""
         timeout_s = min(self._calls.timeout_s, max(self.left_s + GRACE_S, GRACE_S / 2))
@@ -240,15 +264,15 @@ class _LockWait:
             limit = "without a time limit" if self._wait_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
             retry_log.warn("%s; waiting %s", reason, limit)
 
-    def until_free(self, revision: int, holder: str) -> Steps[None]:
-        """Wait until the key is deleted, time runs out, or the watch loses its node. The watch starts right after
-        `revision`, at which the key existed, so no release is missed.
+    def until_free(self, revision: int, is_over: Callable[[], bool], reason: str) -> Steps[None]:
+        """Wait until the key is deleted, `is_over` returns true, or the watch loses its node. The watch starts right
+        after `revision`, at which the key existed, so no release is missed.
         """
         watch = WatchRequest(KeyRange.of_key(self._key), revision + 1)
         watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
         try:
-            while (left_s := self.left_s) > 0:
-                self.log(f"{self._key} is held by {holder}")
+            while (left_s := self.left_s) > 0 and not is_over():
+                self.log(reason)
                 watcher.take_s = min(watcher.take_s, left_s)
                 events = yield from watcher.next()
                 if watcher.stream is None or any(value is None for event in events for _, value in event.changes):

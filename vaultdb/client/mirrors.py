@@ -12,12 +12,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from math import inf
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core import callbacks, forks, retry_log
+from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
 from vaultdb.client._core.executor import BACKOFF_S_MAX
@@ -40,26 +44,30 @@ _PROGRESS_MS_MAX = 100
 """The longest interval between progress events. It limits how long `wait` takes for a write outside the range."""
 _CATCH_UP_S = 1.0
 """How long a new mirror tries to become as fresh as `max_staleness_s` requires before it is returned."""
+_IMMUTABLE = {bytes, str, int, float, bool, type(None), Decimal, date, datetime, time, timedelta}
 
 
 class _Encoded(NamedTuple):
-    """A mutable value in its stored form. It is decoded for each read, so that no caller can change the mirror."""
+    """A mutable or unreadable value in its stored form. It is decoded for each read, so no caller can change it."""
 
     data: bytes
 
 
 def _to_keep(value: Any, data: bytes) -> Any:
-    """Return what a mirror keeps for a value that was decoded from `data`. By Python's convention, an object that is
-    hashed by its contents is immutable, so it can be shared.
-    """
-    if type(value) in (bytes, str) or isinstance(value, Unreadable):
-        return value
-    hash_function: object = type(value).__hash__
-    if hash_function not in (None, object.__hash__):
-        with suppress(TypeError, ValueError):  # A tuple may contain a list.
-            hash(value)
-            return value
-    return _Encoded(data)
+    """Return what a mirror keeps for a value that was decoded from `data`."""
+    return value if _is_immutable(value) else _Encoded(data)
+
+
+def _is_immutable(value: Any) -> bool:
+    """Return whether a value is known to be immutable throughout. Being hashable is not enough."""
+    if (kind := type(value)) in _IMMUTABLE or isinstance(value, Enum):
+        return True
+    if isinstance(value, tuple | frozenset):
+        return not hasattr(value, "__dict__") and all(map(_is_immutable, value))
+    if getattr(vars(kind).get("__dataclass_params__"), "frozen", False):
+        names = {*kind.__dataclass_fields__, *getattr(value, "__dict__", ())}
+        return all(_is_immutable(getattr(value, name, None)) for name in names)
+    return False
 
 
 class MirrorState(Generic[V]):
@@ -94,7 +102,6 @@ class MirrorState(Generic[V]):
         self.lock = threading.RLock()
         """Held while the changes of one revision are applied to `values`."""
         self.values: dict[str, V | _Encoded] = {}
-        """The values by key, with an Unreadable in place of each value that the codec cannot read."""
         self.revision = 0
         self.error: VaultError | None = None
         """The error that stopped the updates, or None while they continue."""
@@ -106,8 +113,8 @@ class MirrorState(Generic[V]):
         return (self._proofs.now_ns() - fresh_ns) / NS_PER_S
 
     def decoded(self, key: str, kept: V | _Encoded) -> V:
-        """Convert an item of `values` to a value that the caller may change."""
-        return self._calls.decode(key, kept.data) if isinstance(kept, _Encoded) else kept
+        """Convert an item of `values` to a value that the caller may change, or to an Unreadable."""
+        return ValueDecoder(self._calls.codec).decode(key, kept.data) if isinstance(kept, _Encoded) else kept
 
     def is_within(self, bound_s: float) -> bool:
         """Return whether the data is no older than `bound_s`. The age is recomputed only if the last known age is too
@@ -324,13 +331,15 @@ def _warn(errors: Sequence[Unreadable]) -> None:
         retry_log.warn("%s; reading it from the mirror fails until it is replaced", combined_error(errors))
 
 
-class Mirror(Mapping[str, V]):
+class Mirror(Uncopyable, Mapping[str, V]):
     """A read-only dictionary of the keys in a range. Reading it costs no request, and changing a value that it has
     returned does not affect it. Each iteration over `items()` or `values()` sees a single revision.
 
     Reading a value that the codec cannot decode raises Unreadable, until its key is replaced or deleted. Every read
     raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
     """
+
+    _instead_of_copy = "use snapshot() for a copy of the data"
 
     def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
         self._state = state

@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
-from copy import copy
 from decimal import Decimal
 from typing import Any, Generic, TypeVar
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
-from vaultdb.client._core import callbacks, scopes, unfinished
+from vaultdb.client._core import callbacks, forks, scopes, unfinished
+from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.requests import UNBOUNDED, Delete, GetMany, SingleWrite, integer_of, key_of, keys_of
@@ -28,12 +28,17 @@ from vaultdb.errors import BadRequest, Contended
 W = TypeVar("W")
 _FUNCTION = "the callback passed to transact()"
 _NESTED = "a nested transact()"
+_LOOP_ITERATIONS = 8
+"""How many iterations of the event loop pass before the commit if something still refers to the transaction. A new task
+starts in the first, and each wrapper around it, such as `wait_for`, may take another.
+"""
+_FORKED = "a transaction cannot be used after a fork; call transact() in the child process"
 _Ending = tuple[Any, BaseException | None]
 """The result or the exception of a function. A generator cannot raise every exception, such as StopIteration."""
 _Call = Callable[[Attempt], Steps[_Ending]]
 
 
-class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
+class BaseTransaction(Uncopyable, Generic[V]):
     """What Transaction and AsyncTransaction share. Writes are buffered until the function returns."""
 
     def __init__(self, client: Any, attempt: Attempt) -> None:
@@ -46,11 +51,11 @@ class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
 
     def put(self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None) -> None:
         """Set a key. It is deleted after `ttl_s`, or when its lease ends."""
-        self._add(self._calls.put(key, value, ttl_s, lease, None))
+        self._add("tx.put()", self._calls.put(key, value, ttl_s, lease, None))
 
     def delete(self, key: str) -> None:
         """Delete a key, if it exists."""
-        self._add(Delete(key_of(key)))
+        self._add("tx.delete()", Delete(key_of(key)))
 
     def increment(
         self,
@@ -63,11 +68,11 @@ class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
         """Add `by` to a number without reading it, which causes no conflict. If the sum is outside `min` to `max`,
         `transact` raises OutOfRange and writes nothing.
         """
-        self._add(self._calls.increment(key, by, min, max))
+        self._add("tx.increment()", self._calls.increment(key, by, min, max))
 
     def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> None:
         """Append a value to a tape. The commit assigns its number, so this transaction cannot read the entry."""
-        self._add(self._calls.append(prefix, value, ttl_s))
+        self._add("tx.append()", self._calls.append(prefix, value, ttl_s))
 
     def require(self, lock: Lock) -> None:
         """Make `transact` raise Lost, and write nothing, unless `lock` is still held at the commit."""
@@ -75,13 +80,13 @@ class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
             raise BadRequest(
                 f"require() expects a lock from `with client.lock(name) as lock`, not {type(lock).__name__}"
             )
-        self._running().locks.append(lock)
+        self._use("tx.require()").locks.append(lock)
 
     def advance(self, consumer: BaseConsumer[Any], through: TapeEntry[Any] | int) -> None:
         """Commit the consumer's position, up to and including the entry `through`, together with this transaction.
         `transact` raises Lost, and writes nothing, if another process has taken over.
         """
-        attempt = self._running()
+        attempt = self._use("tx.advance()")
         if not isinstance(consumer, BaseConsumer):
             raise BadRequest(f"advance() expects a consumer from client.consume(), not {type(consumer).__name__}")
         number = None if through is None else number_in(consumer.prefix, through)
@@ -90,25 +95,36 @@ class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
                 raise BadRequest("a transaction can advance only one consumer")
             if number is None or previous.through is None or number <= previous.through:
                 raise BadRequest("advance() can be called again in a transaction only with a later entry")
-        self._add(Advance(consumer, number))
+        self._add("tx.advance()", Advance(consumer, number))
 
     def _with_codec(self, codec: Codec[Any]) -> Any:
-        other = copy(self)
+        other = object.__new__(type(self))
+        other.__dict__ |= self.__dict__
         other._client, other._original = self._client.using(codec=codec), self
         other._calls = other._client._calls
         return other
 
     def _running(self) -> Attempt:
+        if self._scope.generation != forks.generation:
+            raise BadRequest(_FORKED)
         if self._scope.is_over or self._attempt.is_over:
-            message = "this transaction has ended; use it only inside the function that received it"
-            if self._attempt.error is None:  # The caller may be a thread whose result nobody looks at.
-                self._calls.executor.retry_log.warn_once(message)
-            raise BadRequest(message)
+            raise BadRequest("this transaction has ended; use it only inside the function that received it")
         return self._attempt
 
-    def _add(self, action: SingleWrite | Advance) -> None:
+    def _use(self, name: str) -> Attempt:
+        """Return the attempt for a call of the program. A refusal is also logged, because the caller may be a thread,
+        task or process whose result nobody looks at.
+        """
+        try:
+            return self._running()
+        except BadRequest as error:
+            self._scope.refuse_late_call(name)
+            self._calls.executor.retry_log.warn_once(str(error))
+            raise
+
+    def _add(self, name: str, action: SingleWrite | Advance) -> None:
         caller = scopes.running(self._calls.executor)  # A nested function may use the outer one's transaction.
-        self._running().add(caller if caller and caller.is_within(self._scope) else self._scope, action)
+        self._use(name).add(caller if caller and caller.is_within(self._scope) else self._scope, action)
 
     def _read(self, name: str, steps: Steps[Any]) -> Any:
         """Execute a read that has been added to the unfinished calls. For AsyncClient, the result is awaitable."""
@@ -122,6 +138,7 @@ class BaseTransaction(unfinished.ScopeHolder, Generic[V]):
         return self._client._execute(read())
 
     def _begin(self, name: str) -> str:
+        self._use(name)
         self._scope.unfinished.append(name)
         return name
 
@@ -259,7 +276,7 @@ def transact(client: Any, function: Callable[..., Any], args: tuple[Any, ...], k
                 if isinstance(result, Coroutine):
                     result.close()
                     raise BadRequest(f"{_FUNCTION} returned a coroutine, which Client cannot await; use AsyncClient")
-                _check_finished(scope, [] if reference() is None else unfinished.in_result(scope, result))
+                _check_finished(scope, reference(), result)
         except Exception as error:  # noqa: BLE001 - It is raised again if the reads were consistent.
             return None, error
         return result, None
@@ -271,7 +288,9 @@ async def transact_async(
     client: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
     """Implement `AsyncClient.transact`, which must be decorated with `starts_when_called`."""
-    from vaultdb.client._core.event_loops import LoopEvent  # Programs with a blocking client do not load asyncio.
+    import asyncio  # Programs with a blocking client do not load it.
+
+    from vaultdb.client._core.event_loops import LoopEvent
 
     if callbacks.for_async(_FUNCTION, function) is None:
         raise BadRequest(f"{_FUNCTION} must be a function, not None")
@@ -281,10 +300,14 @@ async def transact_async(
         scope, reference = tx._scope, weakref.ref(tx)
         with scope.entered():
             result = function(tx, *args, **kwargs)
-            del tx  # Helpers need to be searched for only if something else still refers to the transaction.
+            del tx
             result = await result if isinstance(result, Awaitable) else result
-            helpers = [] if reference() is None else unfinished.in_result(scope, result) + unfinished.in_tasks(scope)
-            _check_finished(scope, helpers)
+            scope.is_over = True
+            for _ in range(_LOOP_ITERATIONS):  # A task that was not awaited gives itself away by calling `tx`.
+                if reference() is None or scope.unfinished:
+                    break
+                await asyncio.sleep(0)
+            _check_finished(scope, reference(), result)
         results.append(result)
 
     def call(attempt: Attempt) -> Steps[_Ending]:
@@ -297,11 +320,14 @@ async def transact_async(
     return _unwrap(await client._execute(steps))
 
 
-def _check_finished(scope: Scope, helpers: list[str]) -> None:
-    if names := [*scope.unfinished, *helpers]:
+def _check_finished(scope: Scope, tx: BaseTransaction[Any] | None, result: object) -> None:
+    """Raise BadRequest if a function has left work undone. `tx` is None if nothing refers to it any more."""
+    if scope.generation != forks.generation:
+        raise BadRequest(_FORKED)
+    if names := scope.unfinished or (tx and unfinished.in_result(tx, result)):
         raise BadRequest(
             f"the transaction function returned before {names[0]} had finished, so nothing was written; await every"
-            " read, helper and task, and exhaust every iterator, that uses the transaction"
+            " coroutine, and finish every task and iterator that uses the transaction"
         )
 
 

@@ -10,7 +10,7 @@ transact.py                runs a transaction function until it commits; turns.p
 read_set.py, prefetch.py   the reads of a transaction function
 scopes.py, unfinished.py   nested transaction functions, and work that escapes one
 amounts.py                 adds whole amounts to decimal values
-blocks.py                  the rules for entering and leaving `with` blocks
+blocks.py                  the rules for `with` blocks, and for the objects that they provide
 ranges.py                  scans and watches
 tapes.py                   reads a tape with a scan and then a watch, and deletes its old entries
 freshness.py               the proofs from which a mirror knows its age

@@ -1,4 +1,4 @@
-"""The rules for entering and leaving the client's `with` blocks.
+"""The rules for entering and leaving the client's `with` blocks, and for the objects that they provide.
 
 Leaving a block finishes its work, also if that happens because the generator around it is closed. A block that has to
 discard work logs a warning, and so does one that is never entered.
@@ -10,7 +10,7 @@ import gc
 import sys
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, NoReturn, TypeVar, cast
 
 from vaultdb.client._core import retry_log
 from vaultdb.errors import BadRequest
@@ -27,8 +27,11 @@ def is_abandoned(error: BaseException | None) -> bool:
     origin = error.__traceback__
     while origin is not None and origin.tb_next is not None:
         origin = origin.tb_next
-    if sys.is_finalizing() or origin is None or retry_log.is_library(origin.tb_frame):
-        return True
+    return sys.is_finalizing() or origin is None or retry_log.is_library(origin.tb_frame) or is_collecting()
+
+
+def is_collecting() -> bool:
+    """Return whether the garbage collector is running."""
     before = gc.get_stats()
     gc.collect(0)  # This does nothing during a collection, and Python has no other way to detect one.
     return gc.get_stats() == before
@@ -39,7 +42,18 @@ def is_interrupted(error: BaseException | None) -> bool:
     return is_abandoned(error) or not isinstance(error, Exception | SystemExit | GeneratorExit | None)
 
 
-class _Block:
+class Uncopyable:
+    """The base class of the objects that own a connection, a lease or unsent writes. A copy would share those, and
+    could use them up or release them without the original's knowledge.
+    """
+
+    _instead_of_copy = "pass the object itself, or get another one from the client"
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"{type(self).__name__} objects cannot be copied or pickled; {self._instead_of_copy}")
+
+
+class _Block(Uncopyable):
     def __init__(self, manager: Any, name: str) -> None:
         self._manager = manager
         self._name = name

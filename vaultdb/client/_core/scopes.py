@@ -25,8 +25,7 @@ class Scope:
         self.is_over: bool = False
         self.unfinished: list[str] = []
         """The names of the calls that the function has made, and that have not run to their end."""
-        self.tasks: list[Any] = []
-        """The asyncio tasks that are known to have received the transaction."""
+        self.has_failed = False
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -36,12 +35,21 @@ class Scope:
         try:
             yield
         except BaseException:
+            self.has_failed = True
             self.attempt.roll_back(self)
             raise
         finally:
             self.is_over = True
             if innermost.get() is self:  # The garbage collector closes a coroutine in another context.
                 innermost.set(previous)
+
+    def refuse_late_call(self, name: str) -> None:
+        """Make the commit fail, unless it has begun, because the function's writes lack those of a late call."""
+        for scope in (self, *self.enclosing):
+            if scope.has_failed:  # Its writes are discarded anyway.
+                return
+            if scope.attempt is self.attempt:
+                scope.unfinished.append(name)
 
     def is_within(self, other: Scope) -> bool:
         return other is self or other in self.enclosing
