@@ -306,3 +306,18 @@ def test_warnings_are_shown_and_do_not_make_a_node_unhealthy(config: Config, sta
     result = json.loads(run("status", "--json").stdout)
     assert [(one["code"], one["node"]) for one in result["findings"]] == [("slow_disk", "node1")]
     assert result["troubles"][0].startswith(result["findings"][0]["sentence"])
+
+
+@pytest.mark.parametrize(("role", "exit_code"), [("learner", 0), ("voter", 1)])
+def test_waiting_for_the_voters_ignores_a_learner_that_is_off(
+    config: Config, start: Nodes, run: Run, role: str, exit_code: int
+) -> None:
+    run_here(config, 0)
+    members = membership(config.nodes)
+    members["members"][2]["role"] = role
+    for node in config.nodes[:2]:
+        start(node, members)
+    assert run("status", "--wait", "0").exit_code == 1
+    waited = run("status", "--wait", "0", "--voters", "--json")
+    assert (waited.exit_code, "node2 is not responding" in waited.stdout) == (exit_code, True)
+    assert "needs --wait" in run("status", "--voters").stderr

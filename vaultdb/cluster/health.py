@@ -29,13 +29,19 @@ class HealthReport(NamedTuple):
     findings: list[Finding]
     """All problems that were found with those nodes and with the cluster as a whole."""
     now_ms: int
+    voters_only: bool = False
+    """Whether the problems of nodes without a vote are left out of `faults`."""
 
     @property
     def faults(self) -> list[Finding]:
         """The problems which mean that a member is not up, accepted by its peers and caught up, or that its disk is
         full.
         """
-        return [finding for finding in self.findings if is_fault(finding)]
+        faults = [finding for finding in self.findings if is_fault(finding)]
+        if not self.voters_only:
+            return faults
+        cluster = self.view.observation()
+        return [fault for fault in faults if fault.node in ("", *map(cluster.name_of, cluster.voters))]
 
     def format(self, findings: Iterable[Finding]) -> list[str]:
         return [finding.text(self.now_ms) for finding in findings]
@@ -63,23 +69,30 @@ def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthRepo
 
 
 def wait_until_healthy(
-    find_config: Callable[[], Config], observer: Observer, timeout_ms: float, notify: Callable[[str], None]
+    find_config: Callable[[], Config],
+    observer: Observer,
+    timeout_ms: float,
+    notify: Callable[[str], None],
+    *,
+    voters_only: bool = False,
 ) -> HealthReport:
     """Check all members until all are up, accepted by their peers and caught up, and no disk is full, or until the
     timeout expires. Return the last report.
 
     `find_config` is called for each check, because a cluster that starts meanwhile may have other nodes. `notify` is
-    called with the remaining problems whenever they change.
+    called with the remaining problems whenever they change. With `voters_only`, the other members may be unhealthy.
     """
     deadline_ns = clock.deadline_after_ms(timeout_ms)
     reported: set[tuple[str, str, str]] = set()
-    while (health := check(find_config(), observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:
+    while True:
+        health = check(find_config(), observer, everywhere=True)._replace(voters_only=voters_only)
+        if not health.faults or clock.ms_until(deadline_ns) <= 0:
+            return health
         subjects = {fault.subject for fault in health.faults}
         if subjects != reported:
             reported = subjects
             notify("\n".join(health.format(health.faults)))
         clock.sleep_ms(_POLL_MS)
-    return health
 
 
 def _is_local(node: ProbedNode) -> bool:

@@ -34,11 +34,14 @@ WAIT_S = 60
     metavar="[SECONDS]",
     help=f"Wait until all members are healthy, for at most SECONDS (default {WAIT_S}); exit status 1 if they are not.",
 )
-def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None:
+@click.option("--voters", is_flag=True, help="With --wait, wait only for the voters; learners and spares may be off.")
+def status(options: ClusterOptions, as_json: bool, wait_s: float | None, voters: bool) -> None:
     """Show nodes and processes.
 
     The exit status is 0 only if the cluster has a leader and a quorum or, with --wait, if all members are healthy.
     """
+    if voters and wait_s is None:
+        raise click.UsageError("--voters selects the members to wait for, so it needs --wait.")
     cluster = options.local_cluster()
     observer = options.observer(cluster.config)
     if wait_s is not None:
@@ -47,6 +50,7 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
             observer,
             round(1000 * wait_s),
             lambda summary: click.echo(summary, err=True),
+            voters_only=voters,
         )
         cluster = options.local_cluster()
     else:
