@@ -102,7 +102,7 @@ class Components:
         self.addresses = AddressBook(node)
         self.disconnected_ns: dict[NodeId, int] = {}
         """The time at which each disconnected peer lost its connection."""
-        self.reachability = Reachability(self.addresses, peers)
+        self.reachability = Reachability(self.addresses, peers, interfaces.connection_fault)
         self.keys = KeyExchange(node.id, peers, interfaces.keys)
         self.placements = PlacementReports(node, raft, peers)
         self.reconciler = RosterReconciler(

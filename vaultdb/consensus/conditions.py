@@ -58,6 +58,10 @@ class LoggedCondition:
             occurrence.is_logged, occurrence.fields = True, fields
             getattr(self._logger, self._level)(self._begin_message, **fields)
 
+    def is_logged(self, subject: Hashable) -> bool:
+        """Return whether the condition holds for `subject`, and has outlasted the grace period."""
+        return subject in self._occurrences and self._occurrences[subject].is_logged
+
     def expire(self, now_ns: int, after_ns: int) -> None:
         """End the condition for subjects that have not been reported for `after_ns`.
 

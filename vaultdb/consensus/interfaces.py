@@ -153,6 +153,8 @@ class DriverInterfaces:
     disk: Disk
     scrub: Callable[[], dict[str, int]] = dict
     """Returns the statistics of the background verification of the log's checksums, for /status."""
+    connection_fault: Callable[[NodeId], str | None] = lambda _: None
+    """Returns the reason why there is no connection to a peer, for /status and the log."""
     has_recent_reads: Callable[[], bool] = lambda: True
     """Returns whether clients have read from this node recently."""
     recent_starts: Callable[[], int] = int

@@ -162,6 +162,7 @@ class ConsensusProcess:
             snapshot_receiver=self._snapshot_receiver,
             disk=DataDisk(node.data_dir),
             scrub=self._scrub.stats,
+            connection_fault=self._peers.fault,
             has_recent_reads=self._has_recent_reads,
             recent_starts=self._supervision.recent_starts,
             clock=monotonic_ns,

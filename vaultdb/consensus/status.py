@@ -44,7 +44,9 @@ def consensus_status(parts: Components) -> dict[str, Any]:
             parts.raft,
             parts.peers.connected,
             disconnected_ms,
-            lambda peer: parts.fitness.links.stats(peer, parts.time.now_ns),
+            lambda peer: (
+                parts.fitness.links.stats(peer, parts.time.now_ns) | {"fault": parts.reachability.lasting_fault(peer)}
+            ),
         ),
         "membership": parts.members_document(),
         "transfers": [*parts.snapshots.transfers(), *parts.snapshot_receiver.transfers()],

@@ -185,11 +185,12 @@ class ForeignNode(_Part):
 class PeerLink(_Part):
     """The connection to another member."""
 
-    OPTIONAL = ("disconnected_ms", "round_trip_ms", "lost_percent", "bad_ms", "match_index", "state")
+    OPTIONAL = ("disconnected_ms", "fault", "round_trip_ms", "lost_percent", "bad_ms", "match_index", "state")
 
     id: Count = _field("The member's id.", ...)
     connected: StrictBool = _field("Whether the connection is up.", False)
     disconnected_ms: Count | None = _field("How long the connection has been down.")
+    fault: str | None = _field("Why the connection is down, once it has been down for 3 s.")
     round_trip_ms: Number | None = _field("The round-trip time, as measured by the kernel.")
     lost_percent: Number | None = _field("The percentage of recent packets that were retransmitted.")
     bad_ms: Count | None = _field("How long the link has been slow or lossy, or null if it is healthy.")

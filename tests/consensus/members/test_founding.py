@@ -156,3 +156,15 @@ def test_learners_are_asked_but_never_help_to_found_a_cluster(me: int, others: l
         decision.on_frame(frame(node), 0)
     assert decision.decide(1) is None
     assert decision.decide(PATIENCE_NS) == (Membership((0, 1, 2), learners=(3, 4)) if founds else None)
+
+
+@pytest.mark.parametrize("item", [HELLO, VoteRequest(1, 0, 1, 0, 0, False, True)])
+def test_a_silent_node_that_accepts_connections_may_have_a_cluster(item: PeerItem) -> None:
+    """Neither the timeout nor another founder ends the wait. Planted bug: silence is taken for absence."""
+    three = founding(3)
+    three.on_frame(frame(1, item), 1)
+    three.alive = {1, 2}
+    assert three.decide(100 * PATIENCE_NS) is None
+    assert "until it hears from node2, where connections are accepted" in three.description
+    three.alive = {1}
+    assert three.decide(100 * PATIENCE_NS) == Membership((0, 1, 2))

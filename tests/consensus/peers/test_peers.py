@@ -5,8 +5,9 @@ It reports connection changes, queues nothing for disconnected peers, and drops 
 
 from __future__ import annotations
 
+import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -105,6 +106,22 @@ class Pair:
                     is_introduced |= isinstance(item, VersionAnnouncement)
                     if isinstance(item, Fetch) and is_introduced:
                         self.buses[1 - node].reply(bulk_route(frame.sender), gone(item.snapshot))
+
+    def run_until(self, is_done: Callable[[], object]) -> list[ConnectionChange]:
+        """Run both buses, greeting each new connection as a node does. Return the changes that node 0 has seen."""
+        seen = []
+        deadline_ns = deadline_after_ms(PATIENCE_MS)
+        while not is_done():
+            assert ms_until(deadline_ns) > 0, f"node 0 has seen {seen}"
+            for node, bus in enumerate(self.buses):
+                for monitor in bus.monitors.keys() & self.waiters[node].wait(5):
+                    for change in bus.connection_changes(monitor):
+                        seen += [change] if node == 0 else []
+                        if change.connected:
+                            bus.send(change.peer, VersionAnnouncement("0.2.0", []))
+                bus.receive()
+                bus.flush()
+        return seen
 
     def close(self) -> None:
         self.dns_answers.set()
@@ -363,3 +380,58 @@ def test_a_peer_that_has_answered_is_not_looked_for_elsewhere(pair: Pair) -> Non
     pair.buses[0].send(1, Floor(3, 1))
     pair.buses[0].flush()
     assert bound.poll(PATIENCE_MS)
+
+
+@pytest.mark.parametrize(
+    ("peer", "listener", "cluster", "owner"),
+    [(7, 1, "local", "node 1"), (7, 0, "local", "node 0"), (1, 1, "other", "node 1 of the cluster 'other'")],
+)
+def test_a_peer_whose_address_another_node_has_taken_is_disconnected(
+    pair: Pair, peer: int, listener: int, cluster: str, owner: str
+) -> None:
+    """The address now belongs to a third node, to the caller itself, or to another cluster. DNS follows later."""
+    port = pair.config.nodes[listener].peer_port
+    pair.dns["moving"] = ["127.0.0.1"]
+    pair.buses[1].set_members({}, sender(1, cluster))
+    pair.buses[0].set_members({peer: (PeerAddress("moving", port),)}, sender(0))
+    seen = pair.run_until(lambda: pair.buses[0].fault(peer) == f"the address 127.0.0.1:{port} is in use by {owner}")
+    assert seen[-2:] == [(peer, True), (peer, False)]
+    assert pair.buses[0].alive_since(0) == set()
+    bound = bind_router(pair.contexts[1], f"tcp://127.0.0.2:{port}")
+    pair.dns["moving"] = ["127.0.0.2"]
+    assert pair.run_until(lambda: bound.poll(0)) == [(peer, True)]
+
+
+def test_a_listener_that_does_not_identify_itself_is_used_until_its_name_moves(pair: Pair) -> None:
+    """Older releases do not reply, and read only the last part of a message."""
+    port = free_ports(1)
+    first, second = (bind_router(pair.contexts[1], f"tcp://127.0.0.{n}:{port}") for n in (1, 2))
+    pair.dns["moving"] = ["127.0.0.1"]
+    pair.buses[0].set_members({7: (PeerAddress("moving", port),)}, sender(0))
+    pair.run_until(lambda: first.poll(0))
+    assert peer_format.decode(first.recv_multipart()[-1]).items == [VersionAnnouncement("0.2.0", [])]
+    assert pair.buses[0].connected == {7}
+    pair.dns["moving"] = ["127.0.0.2"]
+    pair.run_until(lambda: second.poll(0))
+
+
+def test_an_identified_peer_is_kept_whatever_its_name_resolves_to(pair: Pair) -> None:
+    """A stale DNS cache must not break a working connection. The unresolvable peer keeps the lookups going."""
+    pair.dns["flapping"], pair.dns["late"] = ["127.0.0.1"], []
+    port = pair.config.nodes[1].peer_port
+    pair.buses[0].set_members({1: (PeerAddress("flapping", port),), 7: (PeerAddress("late", port),)}, sender(0))
+    pair.run_until(lambda: pair.buses[0].identities() == [sender(1)])
+    pair.dns["flapping"] = ["127.0.0.2"]
+    pair.names[0].look_up("flapping")
+    assert pair.run_until(lambda: pair.names[0].addresses("flapping") == ("127.0.0.2",)) == []
+    assert (pair.buses[0].connected, pair.buses[0].fault(1)) == ({1}, None)
+    assert pair.buses[0].fault(7) == "the host name late cannot be resolved"
+
+
+def test_a_frozen_peer_shows_a_sign_of_life(pair: Pair) -> None:
+    """The kernel accepts the connection, although the process never completes the handshake."""
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        addresses = {7: (PeerAddress(*frozen.getsockname()),), 8: (PeerAddress("127.0.0.1", free_ports(1)),)}
+        pair.buses[0].set_members(addresses, sender(0))
+        pair.run_until(lambda: pair.buses[0].alive_since(0) == {7})
+    assert pair.buses[0].connected == set()

@@ -16,7 +16,7 @@ from vaultdb.consensus.members.founding import FoundingDecision
 from vaultdb.consensus.members.upgrade import version_announcement
 from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.bus import PeerBus
-from vaultdb.consensus.peers.format import Hello, Sender
+from vaultdb.consensus.peers.format import Hello, PeerFrame, Sender
 from vaultdb.consensus.peers.keys import load_peer_keys
 from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.consensus.requests.replies import ApiReplies
@@ -33,6 +33,10 @@ _EXPLAIN_AFTER_NS = 500 * NS_PER_MS
 """If a node without a log has waited this long for its peers, it logs why, and tells the api process.
 
 Nodes that start together answer each other sooner.
+"""
+_ALIVE_MIN_NS = 5_000 * NS_PER_MS
+"""A peer counts as alive for the founding timeout after it has accepted a connection, but at least for this long, which
+covers the pause between two attempts to connect.
 """
 
 
@@ -63,6 +67,7 @@ class _Bootstrap:
         self._begun_ns = monotonic_ns()
         names = {address.id: address.name for address in node.config.nodes}
         timeout_ns = node.config.cluster.founding_timeout_ms * NS_PER_MS
+        self._alive_ns = max(timeout_ns, _ALIVE_MIN_NS)
         self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns, node.config.learners)
         me = Sender(node.config.cluster.name, "", node.id, log_id, secrets.randbits(62), 0, 0)
         self._peers.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in node.peers}, me)
@@ -93,6 +98,10 @@ class _Bootstrap:
                     self._peers.send(change.peer, version_announcement(FIRST))
                     self._peers.send(change.peer, self._hello)
         self._founding.rejected_by = self._peers.rejected_by
+        self._founding.alive = self._peers.alive_since(monotonic_ns() - self._alive_ns)
+        for sender in self._peers.identities():
+            if sender.cluster_id:  # A reply without an id proves nothing, because the peer may be about to get one.
+                self._founding.on_frame(PeerFrame(sender, self._node.id, []), monotonic_ns())
         if self._peers.listener in ready:
             for frame in self._peers.receive():
                 self._founding.on_frame(frame, monotonic_ns())

@@ -7,6 +7,7 @@ the nodes in its configuration. Every frame carries the id of its sender's clust
     all answer, and none has a cluster        found it now
     a majority answers, the rest is silent    found it after `timeout_ns`, or once another node has founded it
     a node does not know this node's key      wait, because that node may have a cluster
+    a silent node accepts connections         wait, likewise: it runs, but may be frozen or unable to reach this node
 
 A configured learner never founds a cluster, and counts towards no majority. The others still ask it, because after a
 switchover or a recovery it may be a voter.
@@ -62,6 +63,8 @@ class FoundingDecision:
         """Whether an existing cluster has this node as a member."""
         self.rejected_by: Collection[NodeId] = ()
         """The nodes that are running, but reject this node's connections because they do not know its public key."""
+        self.alive: Collection[NodeId] = ()
+        """The nodes that have recently accepted a connection from this node."""
 
     def on_frame(self, frame: PeerFrame, now_ns: int) -> None:
         """Record what `frame` shows about its sender's cluster.
@@ -97,6 +100,10 @@ class FoundingDecision:
         """The names of the configured nodes that have not answered."""
         return [name for node, name in self._names.items() if node != self._me and node not in self._cluster_ids]
 
+    @property
+    def _silent_but_alive(self) -> list[str]:
+        return [name for node, name in self._names.items() if node in self.alive and node not in self._cluster_ids]
+
     def decide(self, now_ns: int) -> Membership | None:
         """Return the membership with which this node's log begins, or None if it is too early to decide.
 
@@ -108,7 +115,7 @@ class FoundingDecision:
         if self.cluster_id is not None or self._me in self._first.learners:
             return None
         is_due = self._is_founded or now_ns - self._last_change_ns >= self._timeout_ns
-        if not self.silent or (is_due and self._is_majority):
+        if not self.silent or (is_due and self._is_majority and not self._silent_but_alive):
             return self._first
         return None
 
@@ -147,6 +154,12 @@ class FoundingDecision:
             )
         if self._me in self._first.learners:
             return f"{name} is a learner without data, and is waiting for the voters"
+        if alive := ", ".join(self._silent_but_alive):
+            return (
+                f"{name} has no data, and will not create a cluster until it hears from {alive}, where connections are"
+                f" accepted and a cluster may exist; check that {alive} can resolve and reach {name}, and that the peer"
+                " keys match"
+            )
         missing = ", ".join(self.silent)
         if self._is_majority:
             return f"{name} has no data, and is waiting briefly for {missing} before it creates a new cluster"

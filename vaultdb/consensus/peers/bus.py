@@ -1,4 +1,4 @@
-"""The sockets to the other nodes: one ROUTER that receives, and one send-only DEALER for each peer.
+"""The sockets to the other nodes: one ROUTER that receives, and one DEALER that sends to each peer.
 
 The ROUTER also sends pieces of snapshots, on separate connections that peers open for that purpose.
 
@@ -8,7 +8,11 @@ that a peer's process has died. The set of peers follows the membership (`set_me
 
 ZeroMQ is given numeric addresses only (resolver.py). The host name of a disconnected peer is resolved repeatedly,
 because it may have moved, and each of its addresses is tried until one works. If a peer has several candidate addresses
-(addresses.py), a successful connection is not enough: a probe verifies who listens there (address_probe.py).
+(addresses.py), a probe chooses among them (address_probe.py).
+
+An address may have passed to another node, so each new connection asks who listens there (IDENTIFY in format.py). If
+another node replies, the peer counts as disconnected. Until the peer itself has replied, which older releases never do,
+the connection is used, but its host name is still resolved and followed.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ from vaultdb.consensus.peers import format as peer_format
 from vaultdb.consensus.peers.address_probe import AddressProbe
 from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
 from vaultdb.consensus.peers.authenticator import PeerAuthenticator
-from vaultdb.consensus.peers.format import PeerFrame, PeerItem, Sender
+from vaultdb.consensus.peers.format import PeerFrame, PeerItem, Sender, VersionAnnouncement
 from vaultdb.consensus.peers.keys import PeerKeys
 from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.errors import BadRequest
@@ -71,8 +75,10 @@ class _PeerConnection:
         self.curve = curve
         self.refused: list[CurveKeys | None] = []
         """The keys that were already tried for this peer without success."""
-        self.is_refused = False
-        """Whether the handshake was refused, after which libzmq may stop reconnecting."""
+        self.refusal = ""
+        """Why the handshake was refused, if it was. libzmq may then stop reconnecting."""
+        self.identity: Sender | None = None
+        """The process at the other end, once it has replied to IDENTIFY. It need not be the peer."""
         self.address = address
         self.resolved = resolved
         self.since_ns = monotonic_ns()
@@ -143,7 +149,12 @@ class PeerBus:
         if self._authenticator is not None:
             self._authenticator.watch_listener(self.listener)
         self.monitors: dict[Socket, NodeId] = {}
+        """The sockets to pass to `connection_changes` when they are readable."""
         self.connected: set[NodeId] = set()
+        self._unidentified: set[NodeId] = set()
+        """The connected peers that were asked to identify themselves, and have not done so."""
+        self._accepted_ns: dict[NodeId, int] = {}
+        """When each peer's address last accepted a connection or had one, unless another node replied there."""
         self.rejected_by: set[NodeId] = set()
         """The peers that rejected the latest handshake because they did not know this node's public key."""
         self.sent_total = self.dropped_total = self.malformed_total = 0
@@ -162,6 +173,7 @@ class PeerBus:
         for peer in before.keys() | addresses.keys():
             if addresses.get(peer) != before.get(peer):
                 self._restart_probe(peer)
+                self._accepted_ns.pop(peer, None)
         for peer, link in list(self._links.items()):
             found = addresses.get(peer, ())
             is_settled = peer in self.connected or found == before.get(peer)
@@ -192,6 +204,25 @@ class PeerBus:
             return ()
         return self._verified.get(peer, self._addresses[peer])
 
+    def fault(self, peer: NodeId) -> str | None:
+        """Return the reason why there is no connection to `peer`, or None if there is one or none is wanted."""
+        if peer in self.connected or peer not in self._addresses:
+            return None
+        if (link := self._links.get(peer)) is None:
+            return f"the host name {self._addresses[peer][0].host} cannot be resolved"
+        if (other := link.identity) is not None:
+            cluster = "" if other.cluster == self._cluster else f" of the cluster {other.cluster!r}"
+            return f"the address {link.resolved} is in use by node {other.src}{cluster}"
+        return link.refusal or f"the connection to {link.resolved} fails"
+
+    def alive_since(self, since_ns: int) -> set[NodeId]:
+        """Return the peers that have accepted a connection since `since_ns`, even if its handshake has failed."""
+        return self.connected | {peer for peer, at_ns in self._accepted_ns.items() if at_ns >= since_ns}
+
+    def identities(self) -> list[Sender]:
+        """Return the replies of the connected peers to IDENTIFY."""
+        return [identity for peer in self.connected if (identity := self._links[peer].identity) is not None]
+
     def packets(self, peer: NodeId) -> PacketCounts | None:
         """Return the packet counters of the connection to `peer`, or None if there is none or the system has no
         counters.
@@ -206,9 +237,10 @@ class PeerBus:
         is_resolve_due = now_ns >= self._next_resolve_ns
         if is_resolve_due:
             self._next_resolve_ns = now_ns + _RESOLVE_INTERVAL_NS
-        for peer in self._addresses.keys() - self.connected | self._probes.keys():
+        unsettled = self._addresses.keys() - self.connected | self._unidentified
+        for peer in unsettled | self._probes.keys():
             hosts = {address.host for address in self._addresses[peer]}
-            if peer not in self.connected and (
+            if peer in unsettled and (
                 hosts & answered or (is_resolve_due and (peer in self._probes or self._is_refused(peer)))
             ):
                 self._connect(peer)
@@ -276,7 +308,7 @@ class PeerBus:
         candidates = list(known)
         if not candidates:
             return
-        if link is not None and link.is_refused and link.resolved in candidates:
+        if link is not None and link.refusal and link.resolved in candidates:
             candidates = candidates[candidates.index(link.resolved) + 1 :] or candidates
         elif link is not None and link.resolved in candidates:
             is_within_timeout = monotonic_ns() - link.since_ns < link.timeout_ns
@@ -305,7 +337,7 @@ class PeerBus:
         return self._keys.curves_for(peer)
 
     def _is_refused(self, peer: NodeId) -> bool:
-        return peer in self._links and self._links[peer].is_refused
+        return peer in self._links and bool(self._links[peer].refusal)
 
     def _on_handshake_failed(self, peer: NodeId, event: int) -> bool:
         """Handle a failed handshake with `peer`. Return whether a new connection was opened.
@@ -320,7 +352,6 @@ class PeerBus:
                 self._disconnect(peer)
                 self._open_connection(peer, link.address, link.resolved, curve).refused = refused
                 return True
-        link.is_refused = True
         if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
             self.rejected_by.add(peer)
             why = "the peer does not know the key of this node"
@@ -328,10 +359,12 @@ class PeerBus:
             why = "the peer requires encryption, but this node has no key"
         else:
             why = "the peer does not use encryption, or its key differs from the one that this node expects"
+        link.refusal = why
         self._refusal_condition.report(True, monotonic_ns(), peer, peer=peer, address=str(link.resolved), why=why)
         return False
 
     def _disconnect(self, peer: NodeId) -> None:
+        self._stop_identifying(peer)
         link = self._links.pop(peer)
         self._outgoing.pop(peer, None)
         self._waiter.remove(link.monitor)
@@ -341,26 +374,32 @@ class PeerBus:
 
     def connection_changes(self, monitor: Socket) -> list[ConnectionChange]:
         """Read the events of the socket `monitor`, and return its peer's connects and disconnects in order."""
+        if (peer := self.monitors.get(monitor)) is None:
+            return []  # An event on the connection's other socket has just made this one obsolete.
+        if monitor is self._links[peer].dealer:
+            return self._read_identity(peer)
         changes = []
-        peer = self.monitors[monitor]
         while sockets.has_message(monitor):
             message = recv_monitor_message(monitor)
             event = message["event"]
             if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and message["value"] == errno.EAGAIN:
                 continue  # a timeout: the peer may be frozen, so its key need not be wrong
             if event == zmq.EVENT_CONNECTED:
-                self._links[peer].fd = message["value"]
+                self._links[peer].fd, self._accepted_ns[peer] = message["value"], monotonic_ns()
                 continue
             if event in _FAILURES:
                 if self._on_handshake_failed(peer, event):
                     break
                 continue
             is_connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
+            self._stop_identifying(peer)
+            self._links[peer].identity = None
             if is_connected != (peer in self.connected):
+                self._accepted_ns[peer] = monotonic_ns()
                 (self.connected.add if is_connected else self.connected.discard)(peer)
                 link = self._links[peer]
                 if is_connected:
-                    link.is_refused = False
+                    link.refusal = ""
                     self.rejected_by.discard(peer)
                     self._refusal_condition.report(False, monotonic_ns(), peer)
                     if self._keys is not None and link.curve is not None:
@@ -371,6 +410,50 @@ class PeerBus:
                     self._restart_probe(peer)  # the preferred address may work by now
                 changes.append(ConnectionChange(peer, is_connected))
         return changes
+
+    def _ask_identity(self, peer: NodeId, announcement: VersionAnnouncement) -> None:
+        """Send the first frame of a connection, and wait for the receiver to identify itself."""
+        assert self._sender is not None
+        dealer = self._links[peer].dealer
+        sockets.drain(dealer)  # These would be replies on an earlier connection.
+        self._unidentified.add(peer)
+        self.monitors[dealer] = peer
+        self._waiter.add(dealer)
+        if sockets.try_send(dealer, peer_format.IDENTIFY, peer_format.encode(self._sender, peer, [announcement])):
+            self.sent_total += 1
+        else:
+            self.dropped_total += 1
+
+    def _stop_identifying(self, peer: NodeId) -> None:
+        if peer in self._unidentified:
+            self._unidentified.remove(peer)
+            self._waiter.remove(dealer := self._links[peer].dealer)
+            del self.monitors[dealer]
+
+    def _read_identity(self, peer: NodeId) -> list[ConnectionChange]:
+        """Read the reply to IDENTIFY, and report a disconnect if it is not from `peer`.
+
+        The socket then stays open, so that libzmq connects again if the peer takes the address back.
+        """
+        link, me = self._links[peer], self._sender
+        assert me is not None
+        try:
+            link.identity = other = peer_format.decode(sockets.drain(link.dealer)[-1][-1]).sender
+        except (BadRequest, IndexError):
+            return []
+        if (other.cluster, other.src) == (self._cluster, peer):
+            # A namesake in another cluster stays connected, so that both clusters can report each other.
+            if len({me.cluster_id, other.cluster_id} - {""}) < 2:
+                self._stop_identifying(peer)
+            return []
+        self._stop_identifying(peer)
+        self.connected.discard(peer)
+        self._outgoing.pop(peer, None)
+        self._accepted_ns.pop(peer, None)
+        link.timeout_ns = 0
+        self._restart_probe(peer)
+        self._logger.warning("another node answers at a peer's address", peer=peer, why=self.fault(peer))
+        return [ConnectionChange(peer, connected=False)]
 
     def receive(self) -> list[PeerFrame]:
         """Return the well-formed messages from peers that are addressed to this node and cluster.
@@ -385,6 +468,8 @@ class PeerBus:
                 self.malformed_total += 1
                 continue
             sender = frame.sender
+            if frames[1] == peer_format.IDENTIFY and self._sender is not None:
+                self.reply(frames[0], peer_format.encode_identity(self._sender, sender.src))
             if sender.cluster != self._cluster or frame.dst != self._id or sender.src == self._id or sender.src < 0:
                 self.malformed_total += 1
             else:
@@ -399,7 +484,11 @@ class PeerBus:
         if peer not in self.connected:
             self.dropped_total += 1
         elif type(item) in peer_format.VERSION_INDEPENDENT:
-            self._transmit(peer, [item])
+            is_first = peer not in self._unidentified and self._links[peer].identity is None
+            if is_first and type(item) is VersionAnnouncement:
+                self._ask_identity(peer, item)
+            else:
+                self._transmit(peer, [item])
         elif peer not in self._outgoing:
             self._outgoing[peer], self._links[peer].outgoing_bytes = [item], 0
         else:
@@ -422,13 +511,15 @@ class PeerBus:
         """Send all queued messages. Return, for each peer, those that were dropped because its socket's queue was
         full.
         """
-        lacks_peers = len(self.connected) < len(self._addresses)
+        lacks_peers = self._unidentified or len(self.connected) < len(self._addresses)
         if self._resolver.is_resolving or self._probes or (lacks_peers and monotonic_ns() >= self._next_resolve_ns):
             self._refresh_addresses()
         if self._outgoing:
             for peer, items in self._outgoing.items():
                 self._transmit(peer, items)
             self._outgoing = {}
+        for peer in self._unidentified:
+            self._waiter.note_send(self._links[peer].dealer)
         dropped, self._dropped = self._dropped, {}
         return dropped
 

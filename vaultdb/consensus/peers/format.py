@@ -45,6 +45,10 @@ An item is an array of its class's tag and its fields. Apart from those of raft/
         sender's own: the one that it uses, and the one that its file has for its next start
         (consensus/members/key_exchange.py).
 
+The first frame of a connection is preceded by the message part IDENTIFY. Whichever node receives it replies on the same
+connection with a frame without items, which shows who listens at that address. This needs no version, because releases
+up to 0.5.0 read only the last part of a message, and so do not reply.
+
 Every frame is validated. A malformed one is dropped as a whole, and counted.
 """
 
@@ -65,6 +69,8 @@ TAKEN_SYNC = 1
 REFUSED_BUSY = 2
 REFUSED_LEADER = 3
 REFUSED_FULL = 4
+
+IDENTIFY = b"identify"
 
 
 class Sender(Record, frozen=True):
@@ -219,6 +225,12 @@ def encode(me: Sender, dst: NodeId, items: list[PeerItem]) -> bytes:
             items,
         )
     )
+
+
+def encode_identity(me: Sender, dst: NodeId) -> bytes:
+    """Return the reply to IDENTIFY."""
+    *fields, _version = msgspec.structs.astuple(me)
+    return _encode((versions.FIRST.peers, *fields, dst, []))
 
 
 def payload_bytes(item: PeerItem) -> int:

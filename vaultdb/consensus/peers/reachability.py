@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.peers.addresses import AddressBook, PeerAddress, PeerAddresses
@@ -14,7 +16,9 @@ UNREACHABLE_MS = 3_000
 class Reachability:
     """Logs unreachable members and wrong addresses, and provides verified addresses for the member list."""
 
-    def __init__(self, addresses: AddressBook, peers: Peers) -> None:
+    def __init__(self, addresses: AddressBook, peers: Peers, fault: Callable[[NodeId], str | None]) -> None:
+        """`fault` returns the reason why there is no connection to a peer."""
+        self._fault = fault
         self._addresses = addresses
         self._peers = peers
         self._unreachable_condition = LoggedCondition(
@@ -39,12 +43,17 @@ class Reachability:
         """
         return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 
+    def lasting_fault(self, node: NodeId) -> str | None:
+        """Return why there is no connection to `node`, once there has been none for UNREACHABLE_MS."""
+        return self._fault(node) if self._unreachable_condition.is_logged(node) else None
+
     def update(self, now_ns: int) -> None:
         """Log the members that are unreachable or misconfigured. Call this once a second."""
         members = self._addresses.members
         for node, addresses in members.items():
             is_absent = node not in self._peers.connected
-            self._unreachable_condition.report(is_absent, now_ns, node, peer=node, addresses=[*map(str, addresses)])
+            fields = {"addresses": [*map(str, addresses)], "why": self._fault(node)} if is_absent else {}
+            self._unreachable_condition.report(is_absent, now_ns, node, peer=node, **fields)
         self._unreachable_condition.retain({*members}, now_ns)
         ambiguous = self._ambiguous
         faults = self._addresses.faults(ambiguous)
