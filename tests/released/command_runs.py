@@ -7,6 +7,7 @@ from __future__ import annotations
 
 STDIN = "<"
 """Marks the next element as the command's standard input."""
+_LIST = '{"key":"jobs","vaultdb_type":"list","part":0,"more":false,"elements":["a","b"]}\n'
 
 RUNS: list[list[str]] = [
     ["status", "--json", "--config", "{config}"],
@@ -15,6 +16,11 @@ RUNS: list[list[str]] = [
     ["members", "--stale", "--json", "--config", "{config}"],
     ["members", "--config", "{config}"],
     ["promote", "node9", "--config", "{config}"],
+    ["promote", "node9", "--replace", "node0", "--config", "{config}"],
+    ["spare", "node9", "--config", "{config}"],
+    ["spare", "node0", "--off", "--config", "{config}"],
+    ["switchover", "node9", "--yes", "--config", "{config}"],
+    ["switchover", "--site", "none", "--yes", "--config", "{config}"],
     ["remove", "node9", "--config", "{config}"],
     ["transfer", "node9", "--config", "{config}"],
     ["kill", "node9", "--config", "{config}"],
@@ -72,6 +78,11 @@ RUNS: list[list[str]] = [
     ["import", "{data}/all", "--format", "directory", "--check", "--config", "{config}"],
     ["import", "-", "--config", "{config}", STDIN, "key,value\n1,one\n1,two\n"],
     ["import", "{data}/none.csv", "--config", "{config}"],
+    ["import", "-", "--format", "csv", "--number-rows", "--prefix", "n/", "--config", "{config}", STDIN, "a\n1\n1\n"],
+    ["import", "-", "--format", "jsonl", "--config", "{config}", STDIN, _LIST],
+    ["get", "jobs", "--config", "{config}"],
+    ["get", "jobs", "--json", "--config", "{config}"],
+    ["export", "-", "--format", "jsonl", "--prefix", "jobs", "--ttls", "--config", "{config}"],
     ["scan", "i/", "--config", "{config}"],
     ["import-redis", "redis://127.0.0.1:{native}/0", "--match", "i/*", "--config", "{config}"],
     ["import-redis", "http://127.0.0.1", "--config", "{config}"],

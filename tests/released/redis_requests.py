@@ -206,6 +206,8 @@ HINCRBY h a 5
 HINCRBY h b 1
 HINCRBYFLOAT h a 0.5
 HSCAN h 0
+HSET single only 1
+HRANDFIELD single -2 WITHVALUES
 GET h
 TYPE h
 INCR h
@@ -280,6 +282,8 @@ SELECT 2
 GET s
 SELECT 1
 GET s
+SELECT 15
+GET s
 SELECT 16
 SELECT 0
 HELLO 9
@@ -292,6 +296,7 @@ CONFIG GET none
 CLIENT SETNAME me
 CLIENT GETNAME
 CLIENT SETINFO lib-name me
+CLIENT UNBLOCK 999999
 CLIENT JUMP
 WAIT 0 0
 READONLY
@@ -324,6 +329,121 @@ EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 SCRIPT FLUSH
 EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 """
+LISTS = """
+RPUSH list a b c d e f g h
+LPUSH list z
+LPUSHX none a
+RPUSHX list a
+RPUSH s a
+GET list
+TYPE list
+LLEN list
+LINDEX list -1
+LPOS list a COUNT 0
+LSET list 0 y
+LSET list 99 y
+LINSERT list BEFORE c x
+LREM list -1 a
+LPOP list
+RPOP list 2
+BLPOP none list 1
+BRPOP none 0.01
+LMPOP 2 none list LEFT
+BLMPOP 1 1 list RIGHT COUNT 1
+LMOVE list moved LEFT RIGHT
+BLMOVE list moved LEFT LEFT 1
+RPOPLPUSH moved list
+BRPOPLPUSH moved list 1
+LTRIM list 1 -1
+LRANGE list 0 -1
+VAULT.IMPORT run NX imported '{"vaultdb_type":"list","part":0,"more":false,"elements":["a","b"]}'
+LRANGE imported 0 -1
+"""
+SETS = """
+SADD set a b c
+SADD set2 c d
+SREM set a none
+SMOVE set2 set d
+SCARD set
+SISMEMBER set b
+SMISMEMBER set b none
+SMEMBERS set
+SSCAN set 0
+SUNION set set2
+SINTER set set2
+SDIFF set set2
+SUNIONSTORE stored set set2
+SDIFFSTORE stored set set2
+SINTERSTORE stored set set2
+SINTERCARD 2 set set2
+SRANDMEMBER stored
+SPOP stored
+SADD list a
+"""
+SORTED_SETS = """
+ZADD zset 1 a 2 b 3 c 4 d 5 e 6 f 7 g 8 h 9 i
+ZADD zset GT CH 0 a 2.5 b
+ZADD zset x a
+ZADD names 0 a 0 b 0 c
+ZINCRBY zset 0.5 a
+ZCARD zset
+ZSCORE zset a
+ZMSCORE zset b none
+ZRANK zset c
+ZREVRANK zset c
+ZSCAN names 0
+ZRANGE zset 0 1 WITHSCORES
+ZRANGESTORE stored zset 0 0
+ZRANDMEMBER stored
+ZREVRANGE zset 0 1
+ZRANGEBYSCORE zset (3 +inf LIMIT 1 2
+ZREVRANGEBYSCORE zset 3 -inf
+ZRANGEBYLEX names (a +
+ZREVRANGEBYLEX names [b -
+ZCOUNT zset 2 4
+ZLEXCOUNT names - +
+ZUNION 2 zset names WITHSCORES
+ZUNIONSTORE stored 2 zset names WEIGHTS 2 1
+ZINTER 2 zset names
+ZINTERSTORE stored 2 zset names AGGREGATE MAX
+ZDIFF 2 zset names
+ZDIFFSTORE stored 2 zset names
+ZINTERCARD 2 zset names
+ZPOPMIN zset
+ZPOPMAX zset 1
+BZPOPMIN none zset 1
+BZPOPMAX none 0.01
+ZMPOP 1 zset MIN
+BZMPOP 1 1 zset MAX COUNT 1
+ZREM zset d none
+ZREMRANGEBYRANK zset 0 0
+ZREMRANGEBYSCORE zset 7 7
+ZREMRANGEBYLEX names - [b
+"""
+STREAMS = """
+XADD stream 1-1 f one
+XADD stream 1-* f two
+XADD stream 2-1 f three
+XADD stream 3-1 f four
+XADD stream 1-1 f late
+XLEN stream
+XRANGE stream - + COUNT 2
+XREVRANGE stream + - COUNT 1
+XREAD COUNT 1 STREAMS stream 1-1
+XREAD BLOCK 10 STREAMS stream $
+XGROUP CREATE stream group 0
+XGROUP CREATE stream group 0
+XREADGROUP GROUP group worker COUNT 3 STREAMS stream >
+XREADGROUP GROUP none worker STREAMS stream >
+XACK stream group 1-1
+XPENDING stream group
+XCLAIM stream group other 0 1-2
+XAUTOCLAIM stream group other 0 0 JUSTID
+XINFO GROUPS stream
+XDEL stream 2-1
+XTRIM stream MAXLEN 1
+XSETID stream 9-9
+"""
 HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
 """Matches the VaultDB version and the connection id in the reply to HELLO."""
 
@@ -333,7 +453,7 @@ def of_redis(connection: str) -> list[Document]:
     return [
         *(
             exchange
-            for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS)
+            for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS, LISTS, SETS, SORTED_SETS, STREAMS)
             for exchange in exchanges(lines.split("\n")[1:-1], connection)
         ),
         exchange("SET timed 1 EX 600", connection),

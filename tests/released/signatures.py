@@ -63,8 +63,12 @@ def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator
         name, _, default = part.partition("=")
         if default == "None" and repr(signature.parameters[name].default) == "UNBOUNDED":
             continue  # This default means what None does, but lets the client warn about an explicit None.
-        if default and signature.parameters[name].default != ast.literal_eval(default):
+        if default and signature.parameters[name].default != _value(default):
             yield f"{where}: the default of {name} is {signature.parameters[name].default!r}, and was {default}"
+
+
+def _value(written: str) -> Any:
+    return float(written) if written == "inf" else ast.literal_eval(written)
 
 
 def _name(written: str) -> str:

@@ -33,6 +33,7 @@ MODULES = (
     "vaultdb.client.admin",
     "vaultdb.client.http",
     "vaultdb.cli",
+    "vaultdb.api.extensions",
     "vaultdb.api.flask_app",
     "vaultdb.api.http.access",
     "vaultdb.api.model.levels",
@@ -48,6 +49,7 @@ MODULES = (
 )
 ONLY = {
     "vaultdb.cli": {"main"},
+    "vaultdb.api.extensions": {"own_routes_only"},
     "vaultdb.api.flask_app": {"create_app"},
     "vaultdb.api.http.access": {"PUBLIC", "audited", "current_node", "requires"},
     "vaultdb.api.model.levels": {"LINEARIZABLE"},
