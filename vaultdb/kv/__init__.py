@@ -8,6 +8,7 @@ Start with `machine`, which applies committed entries. The other modules are its
     transactions                  commands that read before they write
     tapes                         the numbers of appended entries
     pages, page_table             the stored form of collections, and the ownership and removal of their pages
+    pieces                        large transactions, which are replicated in several commands
     leases, deadlines, expiry     keys with a limited lifetime
     deduplication, sessions       exactly-once writes; `put_runs` is their fast path
     turns, waiters                the order in which competing transactions and blocked pops are served

@@ -12,7 +12,7 @@ from vaultdb.kv import rows
 from vaultdb.kv.state import ReplicatedState
 
 _LIFETIMES = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
-_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE)
+_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.UPLOADS)
 
 
 class DeadlineEntry(NamedTuple):

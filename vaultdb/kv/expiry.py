@@ -8,6 +8,7 @@ from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.deduplication import Deduplicator
 from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.page_table import PageTable
+from vaultdb.kv.pieces import PieceTable
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState, binding_of
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, stored_bytes
@@ -25,8 +26,10 @@ class Expirer:
         sessions: SessionTable,
         answers: Deduplicator,
         pages: PageTable,
+        pieces: PieceTable,
     ) -> None:
         self._pages = pages
+        self._pieces = pieces
         self._state = state
         self._deadlines = deadlines
         self._leases = leases
@@ -87,3 +90,4 @@ class Expirer:
             self._state.remove([key for key, reason in removed.items() if reason == cause], cause)
         self._pages.release(removed)
         self._pages.expire()
+        self._pieces.expire()

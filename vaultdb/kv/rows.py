@@ -9,6 +9,7 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "a" length(1) session sequence    fingerprint (16 bytes), answer: the result of one command of a session
     0x02 "b" key                           deadline, lease (one of them is 0): identifies the key's index row
     0x02 "c" letter                        the number of "k", "l" or "s" rows. A "k" with a large answer counts more
+    0x02 "cj"                              the number of large transactions that have been joined
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
     0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
@@ -21,10 +22,12 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
+    0x02 "u" upload                        deadline, number of pieces, the value of "cj" at its last command
+    0x02 "v" upload number                 a piece of a large transaction (kv/pieces.py)
     0x02 "w"                               the same for the next revision
     0x02 "x" instance number               a blocked pop, in msgpack: the fields of `Waiter` (kv/waiters.py)
     0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
-                                           (data), "k", "l", "o", "r" or "s", may be due at the deadline
+                                           (data), "k", "l", "o", "r", "s" or "u", may be due at the deadline
     0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues
     =====================================  ===========================================================================
 
@@ -68,8 +71,12 @@ DATA = b"d"
 OWNERS = b"o"
 RESERVATIONS = b"r"
 GARBAGE = b"g"
+UPLOADS = b"u"
+JOINS = b"j"
 PAGES = b"\x02p"
 PAGES_END = b"\x02q"
+PIECES = b"\x02v"
+PIECES_END = b"\x02w"
 WAITING_LINE = b"\x02q"
 WAITERS = b"\x02x"
 TIMES = b"t"
@@ -177,6 +184,16 @@ def reservation(prefix: bytes) -> bytes:
     return b"\x02r" + prefix
 
 
+def upload(name: bytes) -> bytes:
+    """Return the storage key of the record that accounts for the pieces of a large transaction."""
+    return b"\x02u" + name
+
+
+def piece(upload_name: bytes, position: int) -> bytes:
+    """Return the storage key of one piece of a large transaction."""
+    return PIECES + upload_name + number(position)
+
+
 def time_from(revision: int) -> bytes:
     """Return the storage key of the wall-clock offset (a TimeRow) that applies from `revision` on."""
     return b"\x02t" + number(revision)
@@ -245,15 +262,15 @@ def parse_number(value: bytes | None) -> int:
 
 
 def parse_lease(value: bytes) -> LeaseRow:
-    return LeaseRow._make(_numbers(value, 5))
+    return LeaseRow._make(parse_numbers(value, 5))
 
 
 def parse_session(value: bytes) -> SessionRow:
-    return SessionRow._make(_numbers(value, 3))
+    return SessionRow._make(parse_numbers(value, 3))
 
 
 def parse_time(value: bytes) -> TimeRow:
-    behind_ms, minimum_ms = _numbers(value, 2)
+    behind_ms, minimum_ms = parse_numbers(value, 2)
     return TimeRow(behind_ms - (behind_ms >> 63 << 64), minimum_ms)
 
 
@@ -265,7 +282,7 @@ def parse_binding(value: bytes | None) -> tuple[int, int]:
     """Decode the stored (deadline_ms, lease) of a key. Return (0, 0) if `value` is None."""
     if value is None:
         return 0, 0
-    deadline_ms, lease_name = _numbers(value, 2)
+    deadline_ms, lease_name = parse_numbers(value, 2)
     return deadline_ms, lease_name
 
 
@@ -304,7 +321,7 @@ def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[
     return value[:FINGERPRINT_BYTES], int.from_bytes(value[FINGERPRINT_BYTES:offset], "big"), result
 
 
-def _numbers(value: bytes, expected: int) -> list[int]:
+def parse_numbers(value: bytes, expected: int) -> list[int]:
     if len(value) != expected * NUMBER_BYTES:
         raise CorruptData(
             f"an internal database record is damaged: expected {expected * NUMBER_BYTES} bytes, but found {len(value)}"

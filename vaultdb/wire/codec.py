@@ -31,8 +31,13 @@ def packer() -> Callable[[Any], bytes]:
 def array_of(packed: Sequence[bytes]) -> bytes:
     """Return a packed array of values that are already packed."""
     count = len(packed)
-    header: bytes = bytes((0x90 | count,)) if count < 16 else msgpack.Packer().pack_array_header(count)
-    return header + b"".join(packed)
+    return (bytes((0x90 | count,)) if count < 16 else array_header(count)) + b"".join(packed)
+
+
+def array_header(count: int) -> bytes:
+    """Return the bytes that precede the packed values of an array."""
+    header: bytes = msgpack.Packer().pack_array_header(count)
+    return header
 
 
 def array_length(packed: bytes) -> int:

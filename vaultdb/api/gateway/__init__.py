@@ -3,6 +3,7 @@
 gateway.py                              the entry point: admission control, and the routing of replies
 writes.py, reads.py                     batch the writes and reads of keys
 gate.py                                 delays the writes to keys that a transaction holds
+pieces.py                               replicates a large transaction in several commands
 pages.py                                reads the pages of collections
 scans/, watches/, history.py            ranges of keys, their changes, and earlier revisions
 backup.py, retention.py, archiving.py   administrative requests
