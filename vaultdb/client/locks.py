@@ -12,7 +12,6 @@ import contextlib
 import math
 import threading
 from collections.abc import Callable
-from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -203,9 +202,11 @@ def acquire_lock(
             own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
             if own is not None and own.is_held:
                 reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
-            if wait.left_s <= 0 or wait.is_hopeless(own, current()):
+            if wait_s is None:  # A consumer that has just been passed to another thread gets time to be used there.
+                wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
+            if wait.left_s <= 0:
                 raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
-            yield from wait.until_free(answer.revision, partial(wait.is_hopeless, own, current()), reason)
+            yield from wait.until_free(answer.revision, reason)
             continue
         lock = yield from grant_lease(Lock, wait.calls(), ttl_s, on_lost)
         try:
@@ -233,7 +234,7 @@ class _LockWait:
     def __init__(self, calls: ClientCalls[Any], key: str, wait_s: float) -> None:
         self._calls = calls
         self._key = key
-        self._wait_s = wait_s
+        self.limit_s = wait_s
         self._started_ns = calls.executor.now_ns()
         self._is_logged = False
 
@@ -243,14 +244,7 @@ class _LockWait:
 
     @property
     def left_s(self) -> float:
-        return self._wait_s - self._elapsed_s
-
-    def is_hopeless(self, own: Lock | None, caller: object) -> bool:
-        """Return whether the caller would wait for its own lock forever. A consumer that it has just passed to another
-        thread or task gets some time to be used there.
-        """
-        is_own = own is not None and own.is_held and own._user is caller
-        return is_own and self._wait_s == math.inf and self._elapsed_s >= retry_log.QUIET_S
+        return self.limit_s - self._elapsed_s
 
     def calls(self) -> ClientCalls[Any]:
         """Return the client's calls, with the timeout for the next request."""
@@ -261,17 +255,17 @@ class _LockWait:
         """Log the reason only once, because a standby process may wait for days."""
         if not self._is_logged and self._elapsed_s >= retry_log.QUIET_S:
             self._is_logged = True
-            limit = "without a time limit" if self._wait_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
+            limit = "without a time limit" if self.limit_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
             retry_log.warn("%s; waiting %s", reason, limit)
 
-    def until_free(self, revision: int, is_over: Callable[[], bool], reason: str) -> Steps[None]:
-        """Wait until the key is deleted, `is_over` returns true, or the watch loses its node. The watch starts right
-        after `revision`, at which the key existed, so no release is missed.
+    def until_free(self, revision: int, reason: str) -> Steps[None]:
+        """Wait until the key is deleted, time runs out, or the watch loses its node. The watch starts right after
+        `revision`, at which the key existed, so no release is missed.
         """
         watch = WatchRequest(KeyRange.of_key(self._key), revision + 1)
         watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
         try:
-            while (left_s := self.left_s) > 0 and not is_over():
+            while (left_s := self.left_s) > 0:
                 self.log(reason)
                 watcher.take_s = min(watcher.take_s, left_s)
                 events = yield from watcher.next()
