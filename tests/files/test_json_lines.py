@@ -145,6 +145,8 @@ def test_a_key_may_be_several_fields_in_any_letter_case(path: Path) -> None:
 def test_all_values_have_the_shape_of_the_first(path: Path) -> None:
     plain, extra = '{"key": "a", "value": "5"}\n', '{"key": "b", "value": "7", "remark": ""}\n'
     assert 'line 2: the field "remark"' in str(read(path, plain + extra)[1])
+    collection = '{"key": "jobs", "vaultdb_type": "list", "elements": ["a"]}\n'
+    assert 'line 2: the field "remark"' in str(read(path, collection + extra)[1])
     assert "line 2: this value is a single field" in str(read(path, extra + plain)[1])
     assert [one[-1] for one in read(path, plain + extra, values=("value",))] == [b"5", b"7"]
     assert read(path, extra) == [ImportRecord(1, "b", b'{"value": "7", "remark": ""}')]

@@ -138,6 +138,7 @@ def read(
                 if values or names != ("key",) or number_rows:
                     raise ValueError("a collection cannot be imported with --key, --value or --number-rows")
                 record = make_record(location, prefix, key, b"")
+                is_export = True if is_export is None else is_export  # Only an export begins with a collection.
                 yield from [record] if isinstance(record, RecordError) else sequence.add(record, fields)
                 continue
             value = _value(fields, names, tuple(_name_in(fields, name) for name in values))
@@ -156,7 +157,9 @@ def _check_shape(fields: dict[str, str], was_export: bool | None) -> bool:
     extra = [name for name in fields if name not in _EXPORT_FIELDS]
     advice = "choose the fields with --value, as in `--value value`"
     if was_export and extra:
-        raise ValueError(f"the field {shown(extra[0])} would make this value a JSON object, unlike the first; {advice}")
+        raise ValueError(
+            f"the field {shown(extra[0])} would make this value a JSON object, unlike the first; remove it, or {advice}"
+        )
     if was_export is False and not extra:
         raise ValueError(f"this value is a single field, but the first is a JSON object of several; {advice}")
     return not extra
@@ -167,8 +170,7 @@ def has_extra_fields(path: Path, coding: str, *, is_document: bool) -> bool:
     lines = encoding.lines(path, coding)
     with suppress(ValueError, RecursionError, UnreadableFile):  # `read` reports these.
         for _, line in _objects(lines) if is_document else enumerate(lines):
-            if line.strip():
-                names = fields_of(line.strip()).keys()
+            if line.strip() and (names := fields_of(line.strip()).keys()) not in _SCAN_FRAME_FIELDS:
                 return TYPE_FIELD not in names and not names <= _EXPORT_FIELDS
     return False
 
