@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import sys
 
 import pytest
 
 from tests.api.load.ports import with_ports
 from tests.api.resp.patient_client import PatientClient
+from vaultdb.api.resp.commands import importing
+from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.files import importer, sources
 from vaultdb.files.layout import ImportOptions
+from vaultdb.kv import parts
 
 
 def part(number=0, more=False, kind="list", **fields):
@@ -35,6 +39,7 @@ def part(number=0, more=False, kind="list", **fields):
         ([part(kind="stream", elements=[["1", ["f", "v"]]])], "stream id"),
         ([part(kind="stream", elements=[["1-1", ["f"]]])], "fields and values"),
         ([part(ttl_ms=-1)], "at least 0"),
+        ([part(ttl_ms=1 << 41)], "more than ten years"),
     ],
 )
 def test_a_file_is_checked_before_anything_is_written(tmp_path, lines, fault):
@@ -65,3 +70,125 @@ def test_a_key_appears_only_with_its_last_part(database):
         assert await client.ask(("KEYS", "*"), ("LRANGE", "k", 0, -1), ("TTL", "k")) == [[b"k"], [b"0", b"1"], -1]
 
     with_ports(scenario)
+
+
+def with_importer(scenario):
+    """Run `scenario` with a client, and a function that imports the key `k` from parts and returns the last reply."""
+
+    async def run(ports):
+        async def send(*lines, mode="NX"):
+            for line in lines:
+                ((reply,),) = await client.ask(("VAULT.IMPORT", "run", mode, "k", json.dumps(line)))
+            return reply
+
+        client = await PatientClient.logged_in(ports, "root")
+        await scenario(client, send)
+
+    with_ports(run)
+
+
+def test_a_long_line_is_sent_as_several_parts(tmp_path):
+    elements, path = [str(number) for number in range(2 * parts.ROWS_MAX + 2)], tmp_path / "keys.jsonl"
+    lines = [part(0, True, elements=elements[:-1]), part(1, elements=elements[-1:], ttl_ms=5), part(key="other")]
+    path.write_text("\n".join(json.dumps({"key": "k", **line}) for line in lines))
+    *found, other = (parts.parse(record.value) for record in sources.inspect(path, None, ImportOptions()).records())
+    heads = [(one.number, one.more, one.ttl_ms) for one in (*found, other)]
+    assert heads == [(0, True, 0), (1, True, 0), (2, True, 0), (3, False, 5), (0, False, 0)]
+    assert [row.decode() for one in found for row in one.sections[parts.ELEMENTS]] == elements
+
+
+def test_a_part_with_too_many_values_is_refused_before_it_is_decoded(monkeypatch):
+    async def scenario(client, send):
+        assert await send(part(elements=['\\",[{' * 1_000])) == 1
+        monkeypatch.delattr(parts, "parse")
+        assert "split it into several parts" in await send(part(elements=[[]] * 600))
+        assert await client.ask(("LLEN", "k")) == [1]
+
+    monkeypatch.setattr(importing, "_VALUES_MAX", 1_000)
+    with_importer(scenario)
+
+
+NAMES = [str(number) for number in range(1, 10_001)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "elements"),
+    [
+        ("list", NAMES),
+        ("set", NAMES),
+        ("hash", [[name, ""] for name in NAMES]),
+        ("zset", [[name, 1] for name in NAMES]),
+        ("stream", [["1-1", NAMES]]),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_long_part_can_be_interrupted_throughout(monkeypatch, kind, elements):
+    """A stretch of work between two checkpoints is measured in function calls."""
+    stretches, checkpoint, import_part = [0], PageLoader.checkpoint, importing._import_part
+
+    def count(_frame, event, _argument):
+        stretches[-1] += event in ("call", "c_call")
+
+    def counted(*arguments):
+        sys.setprofile(count)
+        try:
+            return import_part(*arguments)
+        finally:
+            sys.setprofile(None)
+
+    async def scenario(_client, send):
+        assert [await send(part(kind=kind, elements=elements)) for _ in range(2)] == [1, 1]
+
+    monkeypatch.setattr("vaultdb.runtime.loop_slices.has_time", lambda: True)
+    monkeypatch.setattr(PageLoader, "checkpoint", lambda *all: (stretches.append(0), checkpoint(*all)))
+    monkeypatch.setattr(importing, "_import_part", counted)
+    with_importer(scenario)
+    assert 0 < max(stretches) < 3 * len(NAMES)
+
+
+def stream_state(entries_read=1, consumer="ann", time_ms=5, deliveries=1):
+    groups = {"groups": [["g", "1-1", entries_read]], "consumers": [["g", "ann", time_ms], ["g", "bob", time_ms]]}
+    return {"elements": [["1-1", ["f", "v"]]], **groups, "pending": [["g", "1-1", consumer, time_ms, deliveries]]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "last", "same", "different"),
+    [
+        ("list", ["a", "b"], ["c"], ["a", "b"], [["b", "a"], ["a"], ["a", "b", "c"]]),
+        ("set", ["a", "b"], ["c"], ["c", "b", "a"], [["a", "x"], ["a", "a"]]),
+        ("hash", [["a", "1"], ["b", "2"]], [["c", ""]], [["b", "2"], ["a", "1"]], [[["a", "1"], ["b", "3"]]]),
+        ("zset", [["a", 0], ["b", 2]], [["c", 3]], [["b", 2.0], ["a", -0.0]], [[["a", 0], ["b", 3]]]),
+        (
+            "stream",
+            stream_state(),
+            [["2-1", ["f", "v"]]],
+            stream_state(time_ms=6),
+            [stream_state(entries_read=2), stream_state(consumer="bob"), stream_state(deliveries=2)],
+        ),
+    ],
+)
+def test_a_repeated_import_compares_every_part(kind, first, last, same, different):
+    def lines(rows, ttl_ms=0):
+        sections = rows if isinstance(rows, dict) else {"elements": rows}
+        return part(0, True, kind, **sections), part(1, False, kind, elements=last, ttl_ms=ttl_ms)
+
+    async def scenario(client, send):
+        assert await send(*lines(first)) == 1
+        assert [await send(*lines(rows)) for rows in different] == [0] * len(different)
+        assert await send(*lines(same, ttl_ms=3_600_000)) == 1
+        keys, ttl_s = await client.ask(("KEYS", "*"), ("TTL", "k"))
+        assert (keys, ttl_s > 0) == ([b"k"], True)
+
+    with_importer(scenario)
+
+
+def test_a_released_entry_belongs_to_no_consumer_and_can_be_claimed_at_once():
+    async def scenario(client, send):
+        line = part(kind="stream", **stream_state() | {"consumers": [], "pending": [["g", "1-1", "", 0, 1]]})
+        assert [await send(line), await send(line)] == [1, 1]
+        consumers, claimed = await client.ask(
+            ("XINFO", "CONSUMERS", "k", "g"), ("XCLAIM", "k", "g", "bob", 3_600_000, "1-1", "JUSTID")
+        )
+        assert (consumers, claimed) == ([], [b"1-1"])
+
+    with_importer(scenario)

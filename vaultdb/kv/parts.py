@@ -106,10 +106,10 @@ def _id(value: Any) -> bytes:
     return found[0].encode()
 
 
-def _fields(value: Any) -> list[bytes]:
+def _fields(value: Any) -> Iterator[bytes]:
     if not isinstance(value, list) or not value or len(value) % 2:
         raise ValueError("a stream entry does not consist of fields and values")
-    return [*map(_bytes, value)]
+    return map(_bytes, value)  # There may be very many, so `parse` paces them like the rows.
 
 
 def _array(*columns: Callable[[Any], Any]) -> Callable[[Any], list[Any]]:
@@ -135,10 +135,12 @@ SHAPES: dict[str, dict[str, Callable[[Any], Any]]] = {
         PENDING: _array(_bytes, _id, _bytes, _count, _count),  # group, id, consumer, time of delivery, deliveries
     },
 }
+RELEASED = (b"", 0)
+"""The consumer and time of a pending entry that Redis' XNACK has released. It has no owner, and anyone can claim it."""
 
 
-def parse(text: bytes) -> Part:
-    """Decode and check a part. Raises ValueError."""
+def parse(text: bytes, paced: Callable[[Iterable[Any]], Iterator[Any]] = iter) -> Part:
+    """Decode and check a part. Raises ValueError. Every long loop runs through `paced`, which may suspend it."""
     try:
         fields = json.decode(text, type=dict[str, Any])
         kind = convert(fields.pop(TYPE_FIELD, ""), str)
@@ -148,13 +150,17 @@ def parse(text: bytes) -> Part:
             raise ValueError(f"{TYPE_FIELD} must be one of {', '.join(SHAPES)}")
         if unknown := fields.keys() - SHAPES[kind].keys():
             raise ValueError(f"a {kind} has no field {min(unknown)[:40]!r}")
-        sections = {name: [*map(SHAPES[kind][name], convert(rows, list))] for name, rows in fields.items()}
+        sections = {name: [*map(SHAPES[kind][name], paced(convert(rows, list)))] for name, rows in fields.items()}
+        for entry in sections.get(ELEMENTS, ()) if kind == "stream" else ():
+            entry[1] = [*paced(entry[1])]
     except (MsgspecError, RecursionError) as error:
         raise ValueError(f"the part is malformed: {error}") from None
     if not any(sections.values()):
         raise ValueError("the part has no elements")
     if kind == "string" and (number or more or len(sections[ELEMENTS]) != 1):
         raise ValueError("a string must have one part with one element")
-    if ttl_ms > (0 if more else limits.TTL_MS_MAX):
-        raise ValueError(f"only the last part can have a TTL, of at most {limits.TTL_MS_MAX} ms")
+    if ttl_ms and more:
+        raise ValueError("only the last part of a key can have a TTL")
+    if ttl_ms > limits.TTL_MS_MAX:
+        raise ValueError(f"the key expires in more than ten years; remove ttl_ms, or lower it to {limits.TTL_MS_MAX}")
     return Part(kind, number, more, sections, ttl_ms)
