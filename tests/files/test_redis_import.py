@@ -8,6 +8,7 @@ import traceback
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
+from unittest import mock
 
 import hiredis
 import pytest
@@ -17,7 +18,9 @@ from vaultdb.api.auth.rate_limits import limit_error
 from vaultdb.errors import BadRequest, Unavailable
 from vaultdb.files import redis_import
 from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest, address_of
+from vaultdb.files.redis_collections import CollectionSource
 from vaultdb.files.redis_import import CopyProgress, ImportTarget
+from vaultdb.kv import parts
 
 
 class Source:
@@ -76,6 +79,21 @@ def test_a_key_that_is_not_returned_is_reported_with_the_reason(command: str, er
 def test_an_error_that_concerns_every_key_ends_the_import(command: str, error: str) -> None:
     with pytest.raises(Unavailable, match=f"could not list the keys of cache:6379: {error}"):
         copied(Source(**{command: hiredis.ReplyError(error)}))
+
+
+@pytest.mark.parametrize("kind", [b"string", b"list"])
+def test_a_ttl_above_the_limit_is_the_reason(kind: bytes) -> None:
+    assert copied(Source(TYPE=kind, PTTL=1 << 41)) == (CopyProgress(0, 0, [(b"a", redis_import.LONG_TTL)]), [])
+
+
+def test_an_entry_that_xnack_has_released_has_no_owner_and_is_as_old_as_possible() -> None:
+    replies = [
+        [[b"name", b"g", b"last-delivered-id", b"1-0"]], [b"last-generated-id", b"1-0"],
+        [], [], [[b"1-0", b"", -1, 1]], [],
+    ]  # fmt: skip
+    source = mock.Mock(pipeline=mock.Mock(side_effect=[[reply] for reply in replies]))
+    *_, last = CollectionSource(source, b"a").rows(b"stream")
+    assert last == (parts.PENDING, [b"g", b"1-0", b"", 0, 1])
 
 
 def hash_with(field_ttls: Any, key_ttl_ms: int = -1) -> Source:

@@ -80,7 +80,8 @@ class CollectionSource:
             for consumer in map(as_dict, self.ask("XINFO", "CONSUMERS", self._key, name)):
                 yield parts.CONSUMERS, [name, consumer[b"name"], _time_ms(consumer[b"idle"])]
             for entry_id, owner, idle_ms, deliveries in self._by_id(["XPENDING", self._key, name], last):
-                yield parts.PENDING, [name, entry_id, owner, _time_ms(idle_ms), deliveries]
+                delivery = parts.RELEASED if idle_ms < 0 and not owner else (owner, _time_ms(idle_ms))
+                yield parts.PENDING, [name, entry_id, *delivery, deliveries]
 
     def _by_id(self, command: list[Any], last: bytes, *option: str) -> Iterator[list[Any]]:
         start = 0

@@ -39,6 +39,7 @@ _HYPERLOGLOG = (b"HYLL\0", b"HYLL\1")
 """The beginnings of a dense and a sparse HyperLogLog, whose type in Redis is string."""
 EXISTS = "a key that already has a different value in VaultDB"
 EXPIRING_FIELDS = "a hash with fields that expire"
+LONG_TTL = "a key that expires in more than ten years"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
 _RATE_LIMITED = re.compile(r"is limited to [1-9]\d* [a-z ]+ a second")
@@ -106,6 +107,7 @@ class _Entry(NamedTuple):
     value: bytes
     left_ms: int
     """The remaining time to live, or -1 if the key does not expire."""
+    is_hash: bool
 
 
 def copy(
@@ -212,18 +214,30 @@ def _write(target: ImportTarget, entries: Sequence[_Entry], *, overwrite: bool) 
     """Write the entries. Returns, for each, None if it was written or else the reason why not."""
     only_new: list[str] = [] if overwrite else ["NX"]
     requests: list[RedisRequest] = []
-    for key, value, left_ms in entries:
+    for key, value, left_ms, _ in entries:
         requests.append(["SET", key, value, *only_new, *_ttl("PX", left_ms)])
     replies = target.pipeline(requests)
     # An existing key with the same value counts as copied: an interrupted import, or a write whose reply was lost, put
     # it there.
     there = [number for number, reply in enumerate(replies) if reply is None]
     requests = []
-    for key, value, left_ms in (entries[number] for number in there):
+    for key, value, left_ms, _ in _in_stored_order(target, [entries[number] for number in there]):
         requests.append(["VAULT.TXN", "IF", "VALUE", key, "=", value, "THEN", "PUT", key, value, *_ttl("TTL", left_ms)])
     for number, reply in zip(there, target.pipeline(requests) if requests else [], strict=True):
         replies[number] = reply if isinstance(reply, hiredis.ReplyError) or reply[1] else EXISTS
     return [None if reply == b"OK" or isinstance(reply, list) else str(reply) for reply in replies]
+
+
+def _in_stored_order(target: ImportTarget, entries: Sequence[_Entry]) -> Iterator[_Entry]:
+    """Yield the entries, with the stored value in place of each hash that has the same fields. Redis lists fields in
+    another order after a restart or a resize, and on a replica.
+    """
+    requests: list[RedisRequest] = [["GET", entry.key] for entry in entries if entry.is_hash]
+    values = iter(target.pipeline(requests) if requests else ())
+    for entry in entries:
+        stored: Any = next(values) if entry.is_hash else None
+        is_same = isinstance(stored, bytes) and hashes.decode_hash(stored) == hashes.decode_hash(entry.value)
+        yield entry._replace(value=stored) if is_same else entry
 
 
 def _ttl(word: str, left_ms: int) -> list[str | int]:
@@ -339,10 +353,12 @@ def _entry(key: bytes, fetched: _Fetched) -> _Entry | bytes | None:
         raise ValueError(f"a {kind.decode()}")
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
         raise ValueError(f"a key that is empty or longer than {limits.KEY_BYTES_MAX // limits.KIB} KiB")
+    if left_ms > limits.TTL_MS_MAX:
+        raise ValueError(LONG_TTL)
     if isinstance(value, list):
         value = hashes.encode_hash(as_dict(value))
     if not isinstance(value, bytes) or len(value) > limits.VALUE_BYTES_MAX:
         if kind in KINDS:
             return bytes(kind)
         raise ValueError(f"a value of more than {limits.VALUE_BYTES_MAX // limits.MIB} MiB")
-    return _Entry(key, value, left_ms)
+    return _Entry(key, value, left_ms, kind == b"hash")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import click
 import pytest
 import redis
 
@@ -17,8 +19,10 @@ from tests.api.resp.mixed_data import contents, differing, fill
 from tests.api.resp.redis_server import PROGRAM, redis_cluster, redis_server
 from tests.api.resp.wire import Wire
 from tests.certificates import made_certificates
-from vaultdb.errors import BadRequest, ConfigInvalid
-from vaultdb.files import redis_import
+from tests.processes import wait_until
+from vaultdb.cli.transfer import redis_copy
+from vaultdb.errors import BadRequest, ConfigInvalid, Unavailable
+from vaultdb.files import redis_import, redis_source
 from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
 from vaultdb.files.redis_collections import CHANGED
 
@@ -133,8 +137,8 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     finally:
         source.delete("odd:list", "odd:large", "odd:good", "odd:long")
     assert done.returncode == 1
-    latest = "the maximum is 316224000 seconds (ten years)"
-    long = f"ERR invalid expire time in 'set' command: {latest}"
+    assert "shorten it with EXPIRE" in done.stderr
+    long = "a key that expires in more than ten years"
     messages = [
         "copied: 1",
         f"left out, {long}: 1",
@@ -207,6 +211,93 @@ def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.
         redis.Redis(port=ports[0]).cluster("DELSLOTS", 0)
         done = node.launch("import-redis", f"redis://127.0.0.1:{ports[0]}", is_checked=False)
     assert "the Redis Cluster serves only 16,383 of its 16,384 hash slots" in done.stderr
+
+
+def test_a_hash_whose_fields_come_in_another_order_is_unchanged(node, source, target):
+    source.hset("order", mapping={"a": 1, "b": 2})
+    target.hset("order", mapping={"b": 2, "a": 1})
+    try:
+        assert run_import(node, url_of(source), pattern="order")
+        target.hset("order", "b", 3)
+        assert not run_import(node, url_of(source), pattern="order")
+    finally:
+        source.delete("order")
+
+
+def run_import(node, url, *, pattern="*", cursor="0", before_write=lambda: None):
+    class Target(redis_import.ImportTarget):
+        def pipeline(self, requests):
+            before_write()
+            return super().pipeline(requests)
+
+    with closing(Target([RedisAddress("127.0.0.1", node.ports(0)["native"])])) as writer:
+        return redis_copy.run(url, writer, cursor, pattern=pattern, prefix="", overwrite=False, persist_fields=False)
+
+
+def test_a_replica_is_copied_only_while_it_hears_from_its_primary(node, target, monkeypatch):
+    with redis_server(repl_diskless_sync_delay=0, repl_ping_replica_period=1) as first, redis_server() as second:
+        primary, replica, url = redis.Redis(port=first), redis.Redis(port=second), f"redis://127.0.0.1:{second}"
+        primary.set("limit", 1_000)
+        primary.config_set("requirepass", "secret")
+        replica.replicaof("127.0.0.1", first)
+        with pytest.raises(Unavailable, match="has not finished synchronising"):
+            run_import(node, url)
+        replica.config_set("masterauth", "secret")
+        wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica has synchronised")
+        assert run_import(node, url)
+        assert target.get("limit") == b"1000"
+
+        replica.acl_setuser("some", enabled=True, passwords=["+p"], keys=["*"], commands=["+@read"])
+        with pytest.raises(Unavailable, match="does not say whether it is connected"):
+            run_import(node, url.replace("//", "//some:p@"))
+
+        def cut_off():
+            replica.config_set("masterauth", "wrong")
+            replica.client_kill_filter(_type="master")
+
+        with pytest.raises(Unavailable, match="is not connected to its primary"):
+            run_import(node, url, before_write=cut_off)
+
+        primary.config_set("repl-ping-replica-period", 3_600)
+        replica.config_set("masterauth", "secret")
+        wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica has reconnected")
+        monkeypatch.setattr(redis_source, "_HEARTBEAT_TIMEOUT_MS", 300)
+        with pytest.raises(Unavailable, match="has received nothing from its primary"):
+            run_import(node, url)
+
+
+@pytest.mark.usefixtures("target")
+def test_a_cluster_is_copied_only_while_its_slots_stay_where_they_are(node):
+    with redis_cluster() as ports:
+        first, second = (redis.Redis(port=port) for port in ports)
+        second_id = second.execute_command("CLUSTER", "MYID")
+        url = f"redis://127.0.0.1:{ports[1]}"
+        second.set("a", 1)
+
+        def move_slot():
+            for client in (second, first):
+                client.execute_command("CLUSTER", "SETSLOT", 0, "NODE", second_id)
+
+        first.execute_command("CLUSTER", "SETSLOT", 0, "MIGRATING", second_id)
+        with pytest.raises(Unavailable, match="is migrating a hash slot"):
+            run_import(node, url)
+        first.execute_command("CLUSTER", "SETSLOT", 0, "STABLE")
+        with pytest.raises(Unavailable, match=r"moved hash slots during the import|disagrees with another node"):
+            run_import(node, url, before_write=move_slot)
+        first.execute_command("CLUSTER", "DELSLOTS", 1)
+        with pytest.raises(Unavailable, match=r"disagrees with another node|serves only"):
+            run_import(node, url)
+
+
+def test_a_cursor_is_valid_only_for_the_server_that_issued_it(node, source, target, capsys):
+    """A restarted server arranges its keys differently, so the cursor would skip some."""
+    with pytest.raises(SystemExit):
+        run_import(node, url_of(source), before_write=lambda: target.dbsize() > KEYS // 2 and sys.exit())
+    (cursor,) = re.findall(r"--cursor (\S+)", capsys.readouterr().err)
+    with redis_server() as port, pytest.raises(click.UsageError, match="has restarted"):
+        run_import(node, f"redis://127.0.0.1:{port}", cursor=cursor)
+    assert run_import(node, url_of(source), cursor=cursor)
+    check(target)
 
 
 def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:

@@ -12,13 +12,15 @@ import click
 from vaultdb.cli import output
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
-from vaultdb.files import redis_cluster, redis_import
+from vaultdb.errors import Unavailable
+from vaultdb.files import redis_import, redis_source
 from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
 from vaultdb.files.redis_import import ImportTarget
 from vaultdb.maintenance import progress
 from vaultdb.net.tls import Trust
 
 _PARTS_PER_REPORT = 10
+_CHANGED = "the source has restarted, changed its role or moved hash slots"
 
 
 @contextlib.contextmanager
@@ -47,12 +49,14 @@ def run(
     url: str, cluster: ImportTarget, begin: str, *, pattern: str, prefix: str, overwrite: bool, persist_fields: bool
 ) -> bool:
     """Copy the keys from the Redis server at `url`. Return True if all were copied, and False if some were skipped.
-    `begin` is "0", or the cursor that an interrupted import printed.
+    `begin` is "0", or the cursor that an interrupted import printed. Raises Unavailable if keys may have been missed.
     """
     address, trust = address_of(url)
-    with RedisClient(address, trust=trust) as source:
-        addresses = redis_cluster.primaries(source)
-    rest, cursor = _remaining(addresses, begin)
+    before = redis_source.inspect(address, trust)
+    rest, cursor = _remaining(before, begin)
+    if before.is_replica:
+        click.echo(f"{address} is a replica, which may lag; waiting until it hears from its primary.", err=True)
+        redis_source.wait_for_primary(address, trust)
     copied, hyperloglogs, skipped, resume_cursor = 0, 0, Counter[str](), begin
     try:
         with progress.display("import", _count(rest, trust), "keys") as advance:
@@ -73,7 +77,7 @@ def run(
                             skipped[reason] += 1
                         copied += step.copied
                         hyperloglogs += step.hyperloglogs
-                        resume_cursor = f"{one}/{step.cursor}" if len(addresses) > 1 else str(step.cursor)
+                        resume_cursor = f"{one}/" * (len(before.addresses) > 1) + f"{step.cursor}@{before.state}"
                         advance(step.copied + len(step.skipped))
                 cursor = 0
     except BaseException:
@@ -89,6 +93,10 @@ def run(
         click.echo("To replace such keys, use --overwrite; to keep both, use --prefix.", err=True)
     if redis_import.EXPIRING_FIELDS in skipped:
         click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
+    if redis_import.LONG_TTL in skipped:
+        click.echo("To copy such keys, remove their TTL in Redis with PERSIST, or shorten it with EXPIRE.", err=True)
+    if redis_source.inspect(address, trust) != before:
+        raise Unavailable(f"{_CHANGED} during the import, so keys may have been missed; run it again with --overwrite")
     return not skipped
 
 
@@ -98,9 +106,12 @@ def _report_part(key: bytes, number: int, rows: int) -> None:
         click.echo(f"{output.printable(key)}: {rows:,} elements so far", err=True)
 
 
-def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAddress], int]:
+def _remaining(source: redis_source.Source, begin: str) -> tuple[list[RedisAddress], int]:
     """Return the Redis nodes that remain to be copied, and the cursor for the first one. Raises UsageError."""
-    name, _, cursor = begin.rpartition("/")
+    addresses, (position, _, state) = source.addresses, begin.partition("@")
+    if state not in ("", source.state):
+        raise click.UsageError(f"{_CHANGED} since --cursor {begin} was printed; import again without --cursor.")
+    name, _, cursor = position.rpartition("/")
     names = [str(one) for one in addresses]
     if cursor.isdecimal() and name in names:
         return addresses[names.index(name) :], int(cursor)
