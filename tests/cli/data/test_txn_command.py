@@ -139,6 +139,7 @@ def test_an_error_reports_its_line(text: str, fault: str) -> None:
             'compare[0]: the field "relation" must be "=" in an "exists" comparison, not "<"',
         ),
         ('{"compare": [{"exists": true}]}', "compare[0]: "),
+        ('{"compare": [{"key": "a", "exists": true}], "then": [{"get": "a"}], "hold": 1}', "remove it"),
     ],
 )
 def test_a_json_error_reports_its_position(text: str, fault: str) -> None:

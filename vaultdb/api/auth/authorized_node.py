@@ -25,6 +25,7 @@ from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
+from vaultdb.api.model.holds import HoldingTxn
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, PageReader
@@ -174,6 +175,9 @@ class AuthorizedNode(AwaitableKeys):
         except for those in EXEMPT_COMMANDS.
         """
         by = by or self._principal.name
+        if type(first := commands[0]) is HoldingTxn:
+            secret = bytes.fromhex(self._principal.token.sha256)
+            commands = [first.restricted(secret, self._rights.may_write), *commands[1:]]
         refusals: dict[int, Rejected] = {}
         for position, command in enumerate(commands):
             try:

@@ -3,6 +3,7 @@
 node.py, awaitable_keys.py        the interface, and helpers that wrap its callbacks in futures
 results.py, levels.py             the results of reads and writes, and consistency levels
 operations.py, batches.py         builds commands, and executes batches
+holds.py                          transactions that hold their keys after a conflict
 idempotency.py                    exactly-once writes
 ranges.py, scans.py, watches.py   ranges of keys, and how to read and watch them
 history.py                        reads of earlier revisions

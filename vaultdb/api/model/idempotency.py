@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
+from vaultdb.api.model.holds import HoldingTxn
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv.commands import Command, DeleteRange
 from vaultdb.wire.codec import pack, packer
@@ -66,6 +67,8 @@ class IdempotencyKey(NamedTuple):
         if isinstance(command, DeleteRange) and command.end == limits.KEYS_END:
             # open ranges keep the fingerprint of release `ac90281`
             command = command._replace(end=b"")
+        elif type(command) is HoldingTxn:  # The hold depends on the token, which may change between retries.
+            command = command.without_hold()
         request = self.request or _packed(command)
         fingerprint = hashlib.blake2b(request, digest_size=limits.FINGERPRINT_BYTES).digest()
         if self.session:

@@ -50,7 +50,9 @@ def parse(text: str) -> ParsedTxn:
         _, compare, then, otherwise = parse_transaction(text.encode(errors="surrogateescape"))
     except (BadRequest, TooLarge) as error:
         raise click.UsageError(str(error)) from error
-    comparisons = [*map(_comparison, compare, json.loads(text).get("compare", ()))]
+    if "hold" in (fields := json.loads(text)):
+        raise click.UsageError('the field "hold" is only for programs that retry a transaction; remove it')
+    comparisons = [*map(_comparison, compare, fields.get("compare", ()))]
     return ParsedTxn(comparisons, [*map(_operation, then)], [*map(_operation, otherwise)])
 
 

@@ -9,6 +9,7 @@ from vaultdb import decimals, limits
 from vaultdb.api.http.protocol import json_body
 from vaultdb.api.http.protocol.json_body import Base64, Count, Key, Text, TtlMs, WrongFormat
 from vaultdb.api.http.protocol.json_rows import value_fields
+from vaultdb.api.model.holds import with_hold
 from vaultdb.api.model.operations import compare_range, parse_operation
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import BadRequest, shown
@@ -118,12 +119,17 @@ def _parse_operation(members: Any) -> commands.Op:
     return parse_operation(json_body.validate(Operation, members))
 
 
+_HOLD = (
+    "A random id. If the comparisons fail, other writes to the compared keys wait for up to a second, until a"
+    " transaction with the same id succeeds. It is not allowed in a batch."
+)
 Transaction = TypedDict(
     "Transaction",
     {
         "compare": Annotated[list[Comparison | RangeComparison], json_body.items("compare", _parse_comparison)],
         "then": Annotated[list[Operation], json_body.items("then", _parse_operation)],
         "else": Annotated[list[Operation], json_body.items("else", _parse_operation)],
+        "hold": Annotated[Count, Field(description=_HOLD)],
     },
     total=False,
 )
@@ -133,12 +139,15 @@ json_body.model(example={"compare": [{"key": "price", "exists": True}], "then": 
 
 def parse_transaction(body: bytes) -> commands.Txn:
     """Parse the body of POST /txn into a command. Raises BadRequest, naming the field and position, or TooLarge."""
-    return _transaction(json_body.parse(Transaction, body, limits.COMMAND_OPERATIONS_MAX))
+    fields = json_body.parse(Transaction, body, limits.COMMAND_OPERATIONS_MAX)
+    return with_hold(_transaction(fields), fields["hold"]) if "hold" in fields else _transaction(fields)
 
 
 def parse_nested(members: Any, _default: object) -> commands.Txn:
     """Parse a transaction that is an operation of a batch."""
-    return _transaction(json_body.validate(Transaction, members))
+    if "hold" in (fields := json_body.validate(Transaction, members)):
+        raise BadRequest('the field "hold" cannot be used in a batch; send the transaction to POST /txn')
+    return _transaction(fields)
 
 
 def _transaction(fields: dict[str, Any]) -> commands.Txn:
