@@ -345,12 +345,13 @@ class TokenTotals(_Part):
 
 
 class UnsupportedCommand(_Part):
-    """A Redis command that VaultDB lacks, and a client that has sent it."""
+    """A Redis command that VaultDB lacks or has refused at a limit, and a client that has sent it."""
 
     command: str = _field("The name of the command.", "")
     client: str = _field("The client's token, or else its name and address.", "")
     count: Count = _field("How often the client has sent it.", 0)
     age_ms: Count = _field("The time since the client last sent it.", 0)
+    limit: str = _field("The limit that it has exceeded, or an empty string if VaultDB lacks the command.", "")
 
 
 class RedisStatus(_Part):

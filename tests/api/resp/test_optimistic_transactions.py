@@ -19,8 +19,8 @@ from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import OnValues, ReadValues
 from vaultdb.api.resp.connection import RedisConnections
-from vaultdb.api.resp.lua.jobs import JobOutcome, JobRefused
 from vaultdb.api.resp.txn.attempt import TxnAttempt
+from vaultdb.api.resp.txn.jobs import JobOutcome, JobRefused
 from vaultdb.kv import commands
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.api.node import LoopNode
 from tests.api.resp.test_dispatcher import Client, scenario
 from vaultdb.api.resp.lua.executor import JobExecutor
-from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
+from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, ScriptJob
 from vaultdb.kv import commands
 from vaultdb.versions import FIRST, NEWEST
 

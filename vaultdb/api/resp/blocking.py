@@ -4,6 +4,9 @@ A waiter tries its command as an ordinary transaction. If the handler finds noth
 tries again when one of its keys changes. One task per node follows the history of changes, so a write through any node
 wakes it, and a change of leader goes unnoticed. A waiter is registered before its first try, and so misses no change.
 
+A pop that has waited for _REGISTER_S also registers a ticket with the cluster (kv/waiters.py), which then serves it
+before all later pops. Registering every pop at once would cost a busy queue another log entry for each job.
+
 A try that has been proposed cannot be cancelled. A timeout therefore takes effect only once its outcome is known, and
 an unknown outcome is reported, not retried.
 """
@@ -11,10 +14,12 @@ an unknown outcome is reported, not retried.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
+from vaultdb import limits
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node, UnrestrictedNode
 from vaultdb.api.resp.arguments import Arguments
@@ -22,16 +27,25 @@ from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, Reply
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
 from vaultdb.api.resp.txn.commits import TRY_AGAIN
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
+from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.errors import Busy, Rejected, Unauthorized, Unavailable
+from vaultdb.kv import turns
 from vaultdb.kv.pages import parse_summary
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime import loop_slices
+from vaultdb.versions import COMMANDS_WITH_HOLDS
 
 CANCELLED = object()
 """The result of a command that has taken nothing because its connection is ending. As in Redis, it gets no reply."""
 _RETRY_S = 0.2
+_REGISTER_S = 0.1
+_REGISTRATION_S = 60
+"""The lifetime of a registration, which is renewed after a third of that time."""
+_LOST_TURN_S = 0.5
+"""A registered waiter is woken by its turn. In case that notice is lost, it also tries this long after a change."""
 _TOKEN_CHECK_S = 1
 """How often an idle waiter checks that its token is still valid. It also does so before each try."""
+_REGISTERED_BYTES_MAX = 2 * limits.KEY_BYTES_MAX
 _JOB = "blocked Redis clients"
 _STREAM = "stream"
 _KINDS = {"list": "list", "sorted-set": "zset", "stream": _STREAM}
@@ -60,6 +74,9 @@ class Waiter:
         """Whether a key has changed since the latest try began."""
         self.final_reply: Reply = None
         """The reply to send unless a try in flight succeeds. It is None while the waiter may go on."""
+        self.ticket: Ticket | None = None
+        """The ticket with which the waiter is registered, if it is."""
+        self.must_register = False
         self._command = command
         self._principal = None if session.login is None else session.login.principal
         self._wakeup = asyncio.Event()
@@ -68,9 +85,23 @@ class Waiter:
         self.is_due = True
         self._wakeup.set()
 
+    def on_change(self) -> None:
+        if self.ticket is None:
+            self.wake()
+        elif not self.is_due:
+            self.is_due = True
+            asyncio.get_running_loop().call_later(_LOST_TURN_S, self._wakeup.set)
+
+    def register_soon(self) -> None:
+        self.must_register = True
+        self._wakeup.set()
+
     def end(self, reply: Reply = NULL_ARRAY) -> None:
         self.final_reply = reply
         self._wakeup.set()
+
+    def writable(self, keys: list[bytes]) -> list[bytes]:
+        return keys if self._principal is None else [*filter(self._principal.rights.may_write, keys)]
 
     async def sleep(self) -> None:
         """Wait until there may be something to do."""
@@ -152,7 +183,7 @@ class BlockedClients:
     async def _try(self, node: Node, waiter: Waiter) -> Reply:
         was_due, waiter.is_due, reply = waiter.is_due, False, None
         try:
-            (reply,) = await self._transactions.execute(node, waiter.session, [waiter.call], {}) or [None]
+            reply = await self._transactions.execute_with_ticket(node, waiter.session, waiter.call, waiter.ticket)
             return reply
         finally:
             # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
@@ -166,6 +197,8 @@ class BlockedClients:
             self._reader = critical_task(self._follow_history())
         loop = asyncio.get_running_loop()
         timer = loop.call_later(timeout_ms / 1_000, waiter.end) if timeout_ms else None
+        keys, end_s = self._keys_to_register(waiter), loop.time() + timeout_ms / 1_000 if timeout_ms else math.inf
+        renewal = loop.call_later(_REGISTER_S, waiter.register_soon) if keys else None
         try:
             while waiter.final_reply is None:
                 await waiter.sleep()
@@ -181,10 +214,28 @@ class BlockedClients:
                         raise
                     if waiter.is_due:
                         loop.call_later(_RETRY_S, waiter.wake)
+                # A waiter that has found nothing in its turn gives that turn up by registering again.
+                if renewal is not None and (waiter.must_register or (waiter.ticket and waiter.ticket.is_in_line)):
+                    waiter.ticket, waiter.must_register = waiter.ticket or Ticket(self._node), False
+                    ttl_ms = max(1, round(1_000 * min(end_s - loop.time(), _REGISTRATION_S)))
+                    waiter.ticket.register(keys, waiter.kind, ttl_ms, waiter.wake)
+                    renewal.cancel()
+                    renewal = loop.call_later(_REGISTRATION_S / 3, waiter.register_soon)
             return waiter.final_reply
         finally:
-            if timer is not None:
-                timer.cancel()
+            for handle in filter(None, (timer, renewal)):
+                handle.cancel()
+            if waiter.ticket is not None and loop.time() + _REGISTER_S >= end_s:
+                waiter.ticket.expire()
+            elif waiter.ticket is not None:
+                waiter.ticket.leave()
+
+    def _keys_to_register(self, waiter: Waiter) -> list[bytes]:
+        """Return the keys at which a waiter gets precedence. Streams have no order among their readers."""
+        if waiter.kind == _STREAM or waiter.blocked is None or self._node.commands_in_use < COMMANDS_WITH_HOLDS:
+            return []
+        keys = waiter.writable([*waiter.blocked.keys])
+        return keys if len(keys) <= turns.KEYS_MAX and sum(map(len, keys)) <= _REGISTERED_BYTES_MAX else []
 
     def _remove(self, waiter: Waiter, keys: set[bytes]) -> None:
         """Remove a waiter from the queues of `keys`, and pass on a wake-up that it has not used."""
@@ -197,7 +248,7 @@ class BlockedClients:
 
     def _wake(self, key: bytes, kind: str, count: int | None) -> None:
         for waiter in islice((one for one in self._waiters[key] if one.kind == kind), count):
-            waiter.wake()
+            waiter.on_change()
 
     async def _follow_history(self) -> None:
         position: int | None = None

@@ -20,8 +20,6 @@ from vaultdb.api.resp.blocking import BlockedClients
 from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
-from vaultdb.api.resp.lua.process_client import ScriptProcess
-from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.merging import PIPELINE_JOB
 from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
@@ -31,6 +29,8 @@ from vaultdb.api.resp.replies import encode_push, error
 from vaultdb.api.resp.sentinel import Member, Sentinel
 from vaultdb.api.resp.session import RedisServerIdentity, RedisSession
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
+from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess
+from vaultdb.api.resp.txn.scripts.store import ScriptStore
 from vaultdb.api.resp.unsupported import UnsupportedCommands
 from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
@@ -169,8 +169,8 @@ class RedisConnection(asyncio.Protocol):
             self.deadline_ns = connections.deadline_ns()
 
     def connection_lost(self, _: Exception | None) -> None:
-        """Drop the waiting requests. Commands in flight are still executed, but their replies are discarded."""
-        self._is_ending = True
+        """Drop the waiting requests. Commands in flight are still executed, unless they are long."""
+        self._is_ending = self.dispatcher.session.has_left = True
         self._unparsed.clear()
         self.dispatcher.waiting.clear()
         self.dispatcher.stop_blocking()
@@ -204,7 +204,7 @@ class RedisConnection(asyncio.Protocol):
         """Stop reading, but keep the connection open for the outstanding replies. TLS cannot be half closed, so there
         this ends both directions.
         """
-        self._is_ending = True
+        self._is_ending = self.dispatcher.session.has_left = True
         self.dispatcher.stop_blocking()
         self._update_state()
         return not self.transport.is_closing() and self.transport.can_write_eof()

@@ -1,14 +1,7 @@
 """Executes the requests of one connection in order, and sends their replies.
 
-`dispatch` takes parsed requests from `waiting`. It looks up each command, checks that the client may use it, and then:
-
-    after MULTI        queues it for EXEC
-    a SessionCommand   calls its handler at once
-    with a plan        adds it to a batch (pipeline.py), which reaches the node in one message with those of other
-                       connections
-    a KeyCommand       runs its handler in a transaction (txn/coordinator.py), with those that follow (merging.py)
-    that can block     runs in a task, which repeats that transaction until it finds something (blocking.py)
-    a NodeCommand      runs its handler in a task
+`dispatch` takes parsed requests from `waiting`. It looks up each command, checks that the client may use it, and then
+executes it in one of the ways that __init__.py lists.
 
 Only one batch, transaction or task is in flight per connection. `_finish` sends its replies and dispatches again.
 
@@ -34,6 +27,7 @@ from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.blocking import CANCELLED, Waiter
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, in_database, lookup_command
+from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.long_replies import is_long, send_in_slices
 from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
@@ -44,6 +38,7 @@ from vaultdb.api.resp.replies import (
     QUEUED,
     WRONG_PORT_RESPONSE,
     CommandError,
+    EncodedReply,
     Reply,
     encode,
     get_replies,
@@ -51,9 +46,9 @@ from vaultdb.api.resp.replies import (
 )
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
+from vaultdb.api.resp.txn.batches import MergeLimit, may_succeed_in_parts
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.pages import TransactionNeeded
-from vaultdb.api.resp.txn.scheduler import may_succeed_in_parts
 from vaultdb.api.resp.writer import RespWriter
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
@@ -121,8 +116,7 @@ class CommandDispatcher:
         """Whether an asynchronous operation is running. It calls `_resume` when it finishes."""
         self._gets_in_flight = 0
         """The number of GETs in the read that `_try_gets` or `try_fast_gets` has started."""
-        self._merged_max = COMMANDS_MAX
-        """The current limit of commands in one transaction. It is halved when one is refused."""
+        self._merge_limit = MergeLimit(COMMANDS_MAX)
         self._task: asyncio.Future[None] | None = None
         """The task of the running operation, if it has one. The event loop keeps only a weak reference to it."""
 
@@ -281,7 +275,7 @@ class CommandDispatcher:
             self.session.server.transactions.begin(node, self.session, [call], callback)
 
     async def _begin_merged(self, node: Node, first: CommandCall) -> None:
-        calls = await take_mergeable(first, self.waiting, self.session, self._merged_max)
+        calls = await take_mergeable(first, self.waiting, self.session, self._merge_limit.count)
         self._load.write_requests += sum([call.writes for call in calls[1:]])
         callback = partial(self._on_transaction_done, calls)
         try:
@@ -292,10 +286,10 @@ class CommandDispatcher:
     def _on_transaction_done(self, calls: list[CommandCall], outcome: TxnResult | Exception) -> None:
         if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
-            self._merged_max = min(2 * self._merged_max, COMMANDS_MAX)
+            self._merge_limit.on_success()
             self._finish_transaction(outcome.replies)
         elif len(calls) > 1 and may_succeed_in_parts(outcome):
-            self._merged_max = len(calls) // 2
+            self._merge_limit.on_refusal(len(calls))
             self._load.write_requests -= sum([call.writes for call in calls])
             self.waiting.extendleft([list(call.request) for call in reversed(calls)])
             self._resume()
@@ -362,8 +356,8 @@ class CommandDispatcher:
         """
         if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
             self._log_slow(max(status, *map(status_of, replies)))
-        self._first_request = _NO_REQUEST
         self._send_replies(replies, status)
+        self._first_request = _NO_REQUEST
         self._resume()
 
     def _send_replies(self, replies: list[Reply], status: int = 200) -> None:
@@ -382,8 +376,30 @@ class CommandDispatcher:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
                 if self._node is not None:
-                    session.server.unsupported.observe(reply, self._load)
+                    session.server.unsupported.observe(reply, self._load, self._first_request)
+            for position, reply in enumerate(sent):
+                if self._close_instead_of(reply):
+                    data = b"".join([encode(earlier, protocol) for earlier in sent[:position]])
+                    break
         self._send(data)
+
+    def _close_instead_of(self, reply: Reply) -> bool:
+        """End the connection instead of sending CLUSTERDOWN, if Sentinel clients use this node. Programs such as Celery
+        exit on that error, but ask a sentinel again after a closed connection.
+        """
+        session = self.session
+        if (
+            not session.server.sentinel.has_named_itself
+            or not isinstance(reply, EncodedReply)
+            or not reply.startswith(b"-CLUSTERDOWN")
+            or reply.endswith(b"}\r\n")  # The errors of VAULT.* commands end with JSON.
+            or session.database == STALE_DATABASE
+            or [name.upper() for name in self._first_request[:1]] == [b"SENTINEL"]
+        ):
+            return False
+        session.has_quit = True
+        self.waiting.clear()
+        return True
 
     def _resume(self) -> None:
         """Continue with the waiting requests after an asynchronous operation has finished."""
@@ -515,7 +531,8 @@ class CommandDispatcher:
             self._reply_to_first(len(values.found), get_replies(values.found, self.session.protocol))
         elif error is not None:
             count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
-            self._reply_to_first(count, encode(failure, self.session.protocol) * count, status_of(failure))
+            encoded = b"" if self._close_instead_of(failure) else encode(failure, self.session.protocol) * count
+            self._reply_to_first(count, encoded, status_of(failure))
         self._resume()
 
     def _reply_to_first(self, count: int, encoded: bytes, status: int = 200) -> None:

@@ -32,7 +32,7 @@ def with_prefix(command: KeyCommand, prefix: bytes) -> KeyCommand:
         try:
             reply = command.handler(buffer, arguments) if command.handler else command.execute(arguments, buffer)
         except CommandError as error:
-            raise CommandError(str(error).replace(prefix.decode(), "", 1)) from None
+            raise type(error)(str(error).replace(prefix.decode(), "", 1)) from None
         if type(reply) is Blocked:
             return reply._replace(arguments=reply.arguments and _map_keys(command, reply.arguments, stripped))
         if type(reply) is StreamsReply:

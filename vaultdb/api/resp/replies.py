@@ -23,6 +23,7 @@ from vaultdb.errors import (
     InsufficientStorage,
     NotANumber,
     OutOfRange,
+    TooLarge,
     TooMuchAtOnce,
     Unauthorized,
     Unavailable,
@@ -37,6 +38,13 @@ Reply = Any
 
 class EncodedReply(bytes):
     """A reply that is already in wire format."""
+
+
+class LimitReply(EncodedReply):
+    """The error reply to a request that has exceeded one of our limits."""
+
+    reason = "a key, value or command is too large"
+    """The text for `status`, which names no key."""
 
 
 class SetReply(list[Reply]):
@@ -158,6 +166,13 @@ def error_reply(exception: Exception) -> EncodedReply:
     """Return the reply to a command that raised an exception. Anything but a VaultError or CommandError is a bug, so
     the command's outcome is reported as unknown.
     """
+    if isinstance(exception, TooLarge):
+        return LimitReply(error(f"ERR {exception}"))
+    if isinstance(exception, LimitExceeded):
+        reply = LimitReply(error(str(exception)))
+        if "'" not in str(exception) and '"' not in str(exception):
+            reply.reason = str(exception).partition(" ")[2]
+        return reply
     if isinstance(exception, CommandError):
         return error(str(exception))
     if isinstance(exception, NotANumber):
@@ -171,7 +186,7 @@ def error_reply(exception: Exception) -> EncodedReply:
 
 def status_of(reply: Reply) -> int:
     """Return the HTTP status that has the same meaning as a reply."""
-    if type(reply) is not EncodedReply or not reply.startswith(b"-"):
+    if not isinstance(reply, EncodedReply) or not reply.startswith(b"-"):
         return 200
     if reply.startswith(_INTERNAL_ERROR.encode(), 1):
         return 500
@@ -241,6 +256,8 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if kind is float:
         text = format_double(reply)
         return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == 2 else b",%b\r\n" % text
+    if kind is LimitReply:
+        return bytes(reply)
     if kind is Blocked:
         return encode(reply.reply, protocol)
     header, parts = split_aggregate(reply, protocol)

@@ -84,6 +84,8 @@ class Sentinel:
         self.me = me
         self.others: dict[Member, bool] = {}
         """The other members, and whether this node is connected to each."""
+        self.has_named_itself = False
+        """Whether any client has ever been directed to this node."""
         self._node = node
         self._clients = clients
         self._trust = trust
@@ -120,7 +122,7 @@ class Sentinel:
         """
         self.start()
         if (master := await self._check()) is not None:
-            self._has_clients |= master == self.me
+            self._note(master)
             return master
         unreached = [one for one, is_ready in self._probes.items() if is_ready is None and not self.others.get(one)]
         if not (may_guess and unreached and self._failed_checks >= FAILED_CHECKS_MAX):
@@ -209,4 +211,9 @@ class Sentinel:
         words = (self.cluster, *lost.address(session.local_host), *master.address(session.local_host))
         for matched in subscriber.matches(SWITCH_MASTER):
             subscriber.push([*matched.header, " ".join(map(str, words)).encode()])
-        self._has_clients |= master == self.me
+        self._note(master)
+
+    def _note(self, master: Member) -> None:
+        """Record that a client has been directed to `master`."""
+        if master == self.me:
+            self._has_clients = self.has_named_itself = True

@@ -13,19 +13,24 @@ _SHOWN_MAX = 5
 
 
 def unsupported_commands(_: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    recent = [
+        one for one in (() if node.status is None else node.status.unsupported_commands) if one.age_ms < _RECENT_MS
+    ]
     uses = [
-        f"{one.command} from {one.client} ({'once' if one.count == 1 else f'{one.count:,} times'})"
-        for one in (() if node.status is None else node.status.unsupported_commands)
-        if one.age_ms < _RECENT_MS
+        f"{one.command} from {one.client} ({'once' if one.count == 1 else f'{one.count:,} times'}"
+        + (f": {one.limit})" if one.limit else ")")
+        for one in recent
     ]
     if uses:
+        kinds = " and ".join(sorted({"oversized" if one.limit else "unsupported" for one in recent}))
         more = f" and {len(uses) - _SHOWN_MAX} more" if len(uses) > _SHOWN_MAX else ""
         yield Finding(
             code=UNSUPPORTED_COMMANDS,
             severity=Severity.WARNING,
-            what=f"{node.name} has refused unsupported Redis commands",
+            what=f"{node.name} has refused {kinds} Redis commands",
             why=", ".join(uses[:_SHOWN_MAX]) + more,
-            effect="a program that ignores error replies may be losing data",
+            effect="a program that ignores error replies may be losing data"
+            + (", and one that repeats the request may be stuck" if "oversized" in kinds else ""),
             node=node.name,
             has_duration=False,
         )

@@ -24,8 +24,8 @@ from vaultdb.api.model.results import OnValues
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.executor import JobExecutor
-from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
-from vaultdb.api.resp.lua.process_client import ScriptProcess, _RunnerSlot
+from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, ScriptJob
+from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess, _RunnerSlot
 from vaultdb.kv import commands, hashes
 
 CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key), n + 1 end"
@@ -326,7 +326,7 @@ class EverChangingNode(LoopNode):
 
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
     async def scenario(client: Client) -> None:
-        answer = await client.ask("EVAL", f"{CHAIN} return n", 0, "next")
+        answer = await client.ask("EVAL_RO", f"{CHAIN} return n", 0, "next")
         assert answer == (
             "-TRYAGAIN the script was aborted, because it accessed different keys on every retry; nothing was written"
         )

@@ -13,10 +13,10 @@ from tests.api.resp.node import connections_of
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.resp.lua.executor import JobExecutor
-from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
-from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.replies import REPLY_TOO_LARGE
 from vaultdb.api.resp.server import SCRIPTS_DELAY_S, RedisServer
+from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
+from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)

@@ -6,7 +6,7 @@ import asyncio
 
 from tests.api.node import LoopNode
 from vaultdb import limits
-from vaultdb.api.resp.lua.script_store import ScriptStore, sha1_of
+from vaultdb.api.resp.txn.scripts.store import ScriptStore, sha1_of
 
 TEXT = b"return 1"
 

@@ -30,7 +30,7 @@ from lupa import lua51
 
 from vaultdb import limits
 from vaultdb.api.resp.lua.conversion import format_number, from_reply, one_line, to_lua, to_reply
-from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode
+from vaultdb.api.resp.replies import CommandError, EncodedReply, LimitExceeded, Reply, encode
 from vaultdb.runtime.logs import logger
 
 _SOURCES = {
@@ -40,13 +40,11 @@ _SOURCES = {
 }
 _PRELUDE = _SOURCES.pop(b"prelude")
 _NO_MEMORY = b"not enough memory"
-_MEMORY_ERROR = EncodedReply(
-    b"-ERR the script exceeded its memory limit (%d bytes)\r\n" % limits.SCRIPT_MEMORY_BYTES_MAX
-)
+_MEMORY_ERROR = f"ERR the script exceeded its memory limit ({limits.SCRIPT_MEMORY_BYTES_MAX} bytes)"
 
 
 class ScriptAborted(Exception):
-    """Raised by a script's command to abort the script, which runs again when the missing data is known."""
+    """Raised by a script's command to abort the script, whose changes are then discarded."""
 
 
 ExecuteCommand = Callable[[list[bytes]], Reply]
@@ -130,12 +128,15 @@ class LuaSandbox:
     ) -> EncodedReply:
         """Run a script and return the reply, in the client's `protocol`. `seed` determines its random numbers.
 
-        Raises ScriptAborted.
+        Raises ScriptAborted, or LimitExceeded if the script runs out of memory.
         """
         self._execute, self._is_permitted, self._script_protocol, self._is_aborted = call, is_permitted, 2, False
+        self._is_out_of_memory = False
         try:
             self._prepare()
             is_ok, value, *position = self._run(*self._to_lua(text, list(keys), list(arguments), seed))
+            if self._is_out_of_memory:
+                return self._error(_NO_MEMORY)
             if self._is_aborted:
                 raise ScriptAborted
             if is_ok:
@@ -149,7 +150,7 @@ class LuaSandbox:
     def _error(self, message: bytes, *suffixes: bytes) -> EncodedReply:
         if message.endswith(_NO_MEMORY):
             self._create_state()
-            return _MEMORY_ERROR
+            raise LimitExceeded(_MEMORY_ERROR)
         return EncodedReply(b"-%b\r\n" % b"".join(map(one_line, (message, *suffixes))))
 
     def _host(self, name: bytes, *arguments: Any) -> bool | None:
@@ -162,10 +163,13 @@ class LuaSandbox:
         try:
             self._store(self._functions[name](*arguments))
             if self._lua.get_memory_used() > limits.SCRIPT_MEMORY_BYTES_MAX:
-                self._store(b"ERR " + _NO_MEMORY)
-                return False
+                self._is_aborted = self._is_out_of_memory = True
+                return None
         except ScriptAborted:
             self._is_aborted = True
+            return None
+        except MemoryError:  # The command may have been executed in part.
+            self._is_aborted = self._is_out_of_memory = True
             return None
         except CommandError as refusal:
             self._store(str(refusal).encode(errors="replace"))

@@ -6,7 +6,7 @@ wait fails, the greenlet is discarded. No handler sees the error, so a transacti
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import Any, TypeVar, cast
 
@@ -14,17 +14,21 @@ from greenlet import getcurrent, greenlet
 
 from vaultdb import limits
 from vaultdb.api.model.node import PageReader
-from vaultdb.api.resp.lua.jobs import JobOutcome
-from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.replies import CommandError, LimitExceeded
 from vaultdb.api.resp.txn.attempt import TxnAttempt
+from vaultdb.api.resp.txn.jobs import JobOutcome
 from vaultdb.api.resp.txn.pages import PageLoader
+from vaultdb.api.resp.txn.permits import SHORT_BYTES, NeedsPermit, Permits, short_ms
 from vaultdb.errors import Unavailable, shown
 from vaultdb.kv.pages import ID_BYTES
 from vaultdb.kv.store import root_of
 from vaultdb.runtime import loop_slices
+from vaultdb.runtime.clock import NS_PER_MS, thread_cpu_ns
 from vaultdb.runtime.logs import logger
 
 _T = TypeVar("_T")
+_SMALL_NS, _SMALL_PAGES = 5 * NS_PER_MS, 8
+"""The processor time after its first time slice, and the number of fetched pages, up to which an execution is small."""
 
 
 class CollectionChanged(Exception):
@@ -34,9 +38,10 @@ class CollectionChanged(Exception):
 class Execution:
     """One execution of an attempt."""
 
-    def __init__(self, attempt: TxnAttempt) -> None:
+    def __init__(self, attempt: TxnAttempt, permits: Permits) -> None:
         self._attempt = attempt
-        self._fetched_bytes = 0
+        self._permits = permits
+        self._fetched_bytes = self._fetched_pages = 0
 
     @cached_property
     def reader(self) -> PageReader:
@@ -47,7 +52,25 @@ class Execution:
         child = greenlet(self._attempt.execute)
         child.gr_context = getcurrent().gr_context
         result = child.switch(count_subscribers, PageLoader(self._fetch_in_greenlet, _pause))
-        return cast(JobOutcome, result) if child.dead else _resume(child, result)
+        return cast(JobOutcome, result) if child.dead else self._finish(child, result)
+
+    async def _finish(self, child: greenlet, awaited: Any) -> JobOutcome:
+        """Resume the execution until it ends. Raises NeedsPermit if it turns out to be long."""
+        has_slot = False
+        limit_ns = short_ms(len(self._attempt.transaction.calls)) * NS_PER_MS
+
+        async def admit(used_ns: int) -> None:
+            nonlocal has_slot
+            if used_ns > limit_ns:
+                raise NeedsPermit
+            if not has_slot and (used_ns > _SMALL_NS or self._fetched_pages > _SMALL_PAGES):
+                has_slot = await self._permits.medium.acquire()
+
+        try:
+            return cast(JobOutcome, await _resume(child, awaited, admit if self._attempt.permit is None else None))
+        finally:
+            if has_slot:
+                self._permits.medium.release()
 
     async def fetch(self, addresses: Sequence[bytes], cached: list[bytes | None] | None = None) -> list[bytes]:
         """Return stored pages. Raises CollectionChanged, CommandError or Rejected."""
@@ -55,26 +78,34 @@ class Execution:
         missing = [at for at, page in enumerate(pages) if page is None]
         for at, page in zip(missing, await self.reader.fetch([addresses[at] for at in missing]), strict=True):
             if page is None:
-                raise self._damaged(addresses[at]) if self.reader.has_view else CollectionChanged
+                is_in_view = self.reader.has_view and not self._attempt.is_mixed
+                raise self._damaged(addresses[at]) if is_in_view else CollectionChanged
             pages[at] = page
         return self._counted(cast("list[bytes]", pages))
 
     def _fetch_in_greenlet(self, addresses: list[bytes]) -> list[bytes]:
+        self._fetched_pages += len(addresses)
         pages = self.reader.cached(addresses)
-        if None in pages or self._fetched_bytes > limits.COLLECTION_WRITE_READ_BYTES_MAX:
+        if None in pages or self._refusal() is not None:
             return cast("list[bytes]", _wait_for(self.fetch(addresses, pages)))
         return self._counted(cast("list[bytes]", pages))
 
     def _counted(self, pages: list[bytes]) -> list[bytes]:
-        """Limit the pages that a write fetches, because it keeps those that it changes in memory."""
-        if self._fetched_bytes > limits.COLLECTION_WRITE_READ_BYTES_MAX:
-            raise CommandError(
+        if (refusal := self._refusal()) is not None:
+            raise refusal
+        self._fetched_bytes += sum(map(len, pages))
+        return pages
+
+    def _refusal(self) -> CommandError | None:
+        """Return the reason why no more pages may be fetched. A write keeps those that it changes in memory."""
+        if self._fetched_bytes > SHORT_BYTES and self._attempt.permit is None:
+            return NeedsPermit()
+        if self._fetched_bytes > limits.COLLECTION_WRITE_READ_BYTES_MAX and self._attempt.transaction.writes:
+            return LimitExceeded(
                 f"ERR the write would read more than the limit of {limits.COLLECTION_WRITE_READ_BYTES_MAX} bytes of"
                 " collections; change fewer elements at a time"
             )
-        if self._attempt.transaction.writes:
-            self._fetched_bytes += sum(map(len, pages))
-        return pages
+        return None
 
     def _damaged(self, address: bytes) -> CommandError:
         key = next(key for key, found in self._attempt.found.items() if root_of(found).startswith(address[:ID_BYTES]))
@@ -104,17 +135,25 @@ async def run_suspendable(function: Callable[[], _T]) -> _T:
     return cast(_T, await _resume(child, child.switch()))
 
 
-async def _resume(child: greenlet, awaited: Any) -> JobOutcome:
+async def _resume(child: greenlet, awaited: Any, admit: Callable[[int], Awaitable[None]] | None = None) -> Any:
+    """Run a suspended greenlet to its end. `admit` is awaited before each step, with the processor time so far."""
+    used_ns = 0
     try:
         while not child.dead:
-            awaited = child.switch(await awaited)
-        return cast(JobOutcome, awaited)
+            if admit is not None:
+                await admit(used_ns)
+            result = await awaited
+            began_ns = thread_cpu_ns()
+            awaited = child.switch(result)
+            used_ns += thread_cpu_ns() - began_ns
+        return awaited
     finally:
         if not child.dead:
+            awaited.close()
             child.throw()
 
 
-def _wait_for(awaitable: Awaitable[Any]) -> Any:
+def _wait_for(awaitable: Coroutine[Any, Any, Any]) -> Any:
     return cast(greenlet, getcurrent().parent).switch(awaitable)
 
 

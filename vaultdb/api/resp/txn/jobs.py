@@ -1,4 +1,4 @@
-"""The messages between the api process and the script process: jobs and their outcomes."""
+"""The jobs that the api process sends to the script process, and the outcomes of executing a transaction."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv import commands
+from vaultdb.versions import FIRST
 
 SCRIPT = b"EVAL"
 SCRIPT_READ_ONLY = b"EVAL_RO"
@@ -20,7 +21,7 @@ class ScriptJob(NamedTuple):
     requests: Sequence[Sequence[bytes]]
     """The commands, each with its name. A script is [EVAL or EVAL_RO, source, number of keys, key or argument, …]."""
     found: Mapping[bytes, Any]
-    """The values that were read, by key."""
+    """The values of the declared keys. The commit compares all of them."""
     wall_ms: int
     log_ms: int | None
     """A reading of the replicated clock by which keys expire, or None if that clock has not been read. The reading may
@@ -41,17 +42,23 @@ class ScriptJob(NamedTuple):
     """The key prefixes that the client's token may read and write. They are used only to answer `redis.acl_check_cmd`;
     the api process enforces the rights.
     """
-    explores: bool = False
-    """Whether this is a trial run that only finds out which keys the job uses. Such a run does not abort when it lacks
-    data: it sends MissingData, and waits for a message with that data. Its final outcome is ExploredKeys.
+    spare: Mapping[bytes, Any] = {}
+    """The values of undeclared keys that the scripts will probably use. The commit compares only those that they do."""
+    may_wait: bool = False
+    """Whether the job asks for the data that it lacks and waits for a job without requests that carries it, instead of
+    aborting. It must then be the only job that its process has been sent.
     """
+    has_permit: bool = False
     pages: Sequence[bytes] = ()
-    """The pages that a waiting job has asked for. Any job waits for the pages of its collections, so a job with such
-    collections must be the only one that its process has been sent.
-    """
+    """The pages that a waiting job has asked for."""
+    guesses: bool = False
+    """Whether a waiting job must guess instead (scripts/fetcher.py)."""
     hash_bytes_max: int = limits.VALUE_BYTES_MAX
     databases: Mapping[int, int] = {}
     """The database of each request that was not sent in database 0, by its position."""
+
+
+EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
 
 
 class JobDone(NamedTuple):
@@ -65,6 +72,8 @@ class JobDone(NamedTuple):
     """The command that commits the changes, or None if there are none."""
     collection_bytes: int = 0
     """The size of the arguments with which scripts have changed collections. It counts towards the token's limit."""
+    used_keys: Sequence[bytes] = ()
+    """The undeclared keys that scripts have read."""
 
 
 class JobRefused(NamedTuple):
@@ -85,7 +94,7 @@ class RunnerExit(NamedTuple):
 
 class MissingData(NamedTuple):
     """The data that a job needs but was not given: keys, results of KEYS, the time by which keys expire, subscriber
-    counts, or the pages at some addresses.
+    counts, the pages at some addresses, or a permit.
     """
 
     keys: Sequence[bytes] = ()
@@ -93,15 +102,13 @@ class MissingData(NamedTuple):
     time: bool = False
     channels: Sequence[bytes] = ()
     pages: Sequence[bytes] = ()
+    permit: bool = False
+    are_guessed: bool = False
+    """Whether the job may not need `keys` after all, because it has guessed. They include those that it did have."""
+    is_waiting: bool = False
+    """Whether the job is waiting for the data. Otherwise it has been aborted."""
 
 
-class ExploredKeys(NamedTuple):
-    """The result of a trial run that only finds out which keys a job's scripts use."""
-
-    keys: Sequence[bytes]
-    """The keys that the job has read."""
-
-
-JobOutcome = JobDone | MissingData | JobRefused | ExploredKeys
-OUTCOMES: tuple[type[JobOutcome], ...] = (JobDone, MissingData, JobRefused, ExploredKeys)
+JobOutcome = JobDone | MissingData | JobRefused
+OUTCOMES: tuple[type[JobOutcome], ...] = (JobDone, MissingData, JobRefused)
 """The outcome types. An outcome is sent as the index of its type here, followed by its fields."""

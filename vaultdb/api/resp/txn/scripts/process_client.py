@@ -20,8 +20,10 @@ import msgpack
 
 import vaultdb
 from vaultdb import limits
-from vaultdb.api.resp.lua.jobs import (
+from vaultdb.api.resp.replies import OK, CommandError, EncodedReply
+from vaultdb.api.resp.txn.jobs import (
     CHECK,
+    EMPTY_JOB,
     OUTCOMES,
     JobDone,
     JobOutcome,
@@ -30,17 +32,20 @@ from vaultdb.api.resp.lua.jobs import (
     RunnerExit,
     ScriptJob,
 )
-from vaultdb.api.resp.replies import OK, CommandError, EncodedReply
-from vaultdb.kv.commands import decode_txn
+from vaultdb.api.resp.txn.permits import PERMITS_MAX
+from vaultdb.kv.commands import LargeTxn, decode_txn
 from vaultdb.runtime.logs import logger
-from vaultdb.versions import FIRST
 from vaultdb.wire.codec import packer
 
-_TOO_LONG = f"ERR the script was stopped: it took more than {limits.SCRIPT_CPU_MS} ms of processor time"
+_TOO_LONG = (
+    f"ERR the script was stopped: it took more than {limits.SCRIPT_CPU_MS} ms of processor time"
+    " without calling a command"
+)
 _CRASHED = "ERR the script was stopped: it needed too much memory, or crashed the script process"
 _WAITING_MAX = 10_000
 _EXIT_MESSAGE_BYTES_MAX = 32
-_EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
+_WAITING_RUNNERS = 2
+_PROGRAM = "vaultdb.api.resp.lua.process"
 
 
 class _JobBatch:
@@ -59,15 +64,18 @@ class _JobBatch:
 
 
 class ScriptProcess:
-    """Executes jobs in the script process. Those that may wait for keys or pages use a separate forked process, so that
-    they do not delay other jobs.
+    """Executes jobs in the script process. One runner takes batches of jobs. A job that may wait for data has a runner
+    to itself, so that it does not delay others, and those with a permit have a pool of their own.
     """
 
     def __init__(self, node: str) -> None:
         """`node` is the name of this node, for the log."""
         self._fork_server = _ForkServer(node)
-        self._jobs, self._explorations = _RunnerSlot(self._fork_server, 0), _RunnerSlot(self._fork_server, 1)
-        self._exploring = asyncio.Lock()
+        self._runners = [_RunnerSlot(self._fork_server, number) for number in range(1 + _WAITING_RUNNERS + PERMITS_MAX)]
+        self._idle: dict[bool, asyncio.LifoQueue[_RunnerSlot]] = {False: asyncio.LifoQueue(), True: asyncio.LifoQueue()}
+        """The idle runners for jobs without and with a permit. The one that was used last has the warmest caches."""
+        for position, runner in enumerate(self._runners[1:]):
+            self._idle[position >= _WAITING_RUNNERS].put_nowait(runner)
 
     def start(self) -> None:
         """Start the process ahead of the first job, which would otherwise wait up to a second for its imports."""
@@ -76,11 +84,11 @@ class ScriptProcess:
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         """Execute jobs and return their outcomes. A job that exceeded its limits yields JobRefused."""
-        return await self._jobs.execute(jobs)
+        return await self._runners[0].execute(jobs)
 
     async def check(self, source: bytes) -> None:
         """Compile a script without running it. Raises CommandError if it or its flags are invalid."""
-        (outcome,) = await self.execute([_EMPTY_JOB._replace(requests=[[CHECK, source]])])
+        (outcome,) = await self.execute([EMPTY_JOB._replace(requests=[[CHECK, source]])])
         if isinstance(outcome, JobRefused):
             raise CommandError(outcome.reason)
         assert isinstance(outcome, JobDone), "internal error: a script requested keys while being compiled"
@@ -88,32 +96,33 @@ class ScriptProcess:
             raise CommandError(outcome.replies[0][1:-2].decode(errors="replace"))
 
     async def execute_alone(self, job: ScriptJob, fetch: Callable[[MissingData], Awaitable[ScriptJob]]) -> JobOutcome:
-        """Execute a job that may wait for data: a trial run, or a job whose collections have pages.
+        """Execute a job that may wait for data. Cancelling this stops the script.
 
         `fetch` must return a job without requests that carries the missing data. Its exceptions are passed on.
         """
-        async with self._exploring:
-            (outcome,) = await self._explorations.execute([job])
-            while isinstance(outcome, MissingData) and (job.explores or outcome.pages):
+        runner = await self._idle[job.has_permit].get()
+        is_reusable = False
+        try:
+            (outcome,) = await runner.execute([job._replace(may_wait=True)])
+            while isinstance(outcome, MissingData) and outcome.is_waiting:
                 try:
                     data = await fetch(outcome)
                 except Exception:
-                    await self._abort_waiting_job()
+                    await runner.execute([EMPTY_JOB])  # The script would mistake the next job for its data.
+                    is_reusable = True
                     raise
-                (outcome,) = await self._explorations.execute([data])
-            if isinstance(outcome, JobRefused):
-                await self._abort_waiting_job()
-            elif isinstance(outcome, JobDone) and not outcome.replies:  # A new runner has taken the data for a job.
-                return JobRefused(_CRASHED)
-            return outcome
-
-    async def _abort_waiting_job(self) -> None:
-        """Send an empty job. Otherwise a script that is waiting for data would mistake the next job for that data."""
-        await self._explorations.execute([_EMPTY_JOB])
+                (outcome,) = await runner.execute([data])
+            is_reusable = not isinstance(outcome, JobRefused)
+            # A job without replies means that a new runner has taken the data for a job.
+            return JobRefused(_CRASHED) if isinstance(outcome, JobDone) and not outcome.replies else outcome
+        finally:
+            if job.has_permit or not is_reusable:  # A long job may leave much memory behind.
+                runner.replace()
+            self._idle[job.has_permit].put_nowait(runner)
 
     def close(self) -> None:
-        self._jobs.close()
-        self._explorations.close()
+        for runner in self._runners:
+            runner.close()
         self._fork_server.close()
 
 
@@ -161,7 +170,7 @@ class _ForkServer:
         try:
             with theirs:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-m", f"{__package__}.process", str(theirs.fileno()), self._node],
+                    [sys.executable, "-m", _PROGRAM, str(theirs.fileno()), self._node],
                     cwd=Path(vaultdb.__file__).parents[1],
                     stdin=subprocess.DEVNULL,
                     pass_fds=[theirs.fileno()],
@@ -199,6 +208,8 @@ class _RunnerSlot:
         self._outcomes_received = 0
         """The number of outcomes received from the current runner."""
         self._restarting: asyncio.Task[None] | None = None
+        self._is_replaced = False
+        """Whether the previous runner has been given up, so that its end concerns no pending job."""
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         if len(self._pending) + len(jobs) > _WAITING_MAX:
@@ -226,6 +237,15 @@ class _RunnerSlot:
         if self._connection is not None:
             self._connection.on_end = None
             self._connection.transport.abort()
+            self._connection = None
+
+    def replace(self) -> None:
+        """Drop the pending jobs, and kill the runner, whatever it is doing."""
+        self._pending.clear()
+        self._is_replaced = True
+        if self._connection is not None:
+            self.close()
+            self._on_end()
 
     async def _restart(self) -> None:
         """Start a new process that runs scripts, and send it all pending jobs. If the process cannot be started, the
@@ -238,12 +258,12 @@ class _RunnerSlot:
         except OSError as error:
             self._fail_all(f"TRYAGAIN this node cannot start its script process: {error.strerror or error}")
         else:
-            if runner_exit.signal:
+            if runner_exit.signal and not self._is_replaced:
                 self._fail(
                     runner_exit.jobs - self._outcomes_received,
                     _TOO_LONG if runner_exit.signal == signal.SIGPROF else _CRASHED,
                 )
-            self._outcomes_received = 0
+            self._outcomes_received, self._is_replaced = 0, False
             self._connection.transport.write(b"".join([packed for packed, *_ in self._pending]))
         self._restarting = None
 
@@ -261,13 +281,14 @@ class _RunnerSlot:
             batch.set_outcome(index, JobRefused(reason))
         logger("api.scripts").warning("a script was stopped", reason=reason)
 
-    def _on_outcome(self, kind: int, *fields: Any) -> None:
+    def _on_outcome(self, kind: int, is_large: bool, *fields: Any) -> None:
         _, batch, index = self._pending.popleft()
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            replies, command, *rest = fields
-            outcome = JobDone([*map(EncodedReply, replies)], command and decode_txn(command), *rest)
+            replies, command, collection_bytes, used_keys = fields
+            command = command and (LargeTxn(*decode_txn(command)) if is_large else decode_txn(command))
+            outcome = JobDone([*map(EncodedReply, replies)], command, collection_bytes, tuple(used_keys))
         batch.set_outcome(index, outcome)
 
     def _on_end(self) -> None:

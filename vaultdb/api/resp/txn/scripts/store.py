@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE
 from vaultdb.api.model.node import KeyAccess, read, write
-from vaultdb.api.resp.lua.jobs import SCRIPT, SCRIPT_READ_ONLY
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.buffer import CommandCall
+from vaultdb.api.resp.txn.jobs import SCRIPT, SCRIPT_READ_ONLY
 from vaultdb.errors import Busy
 from vaultdb.kv import commands
 from vaultdb.wire.codec import pack, unpack
