@@ -42,7 +42,7 @@ class WaiterTable:
         self.by_id: dict[TicketId, Waiter] = {}
         self.by_key: dict[bytes, dict[TicketId, None]] = {}
         self.have_keys_changed = False
-        """Whether `by_key` has gained or lost a key. This is not part of the replicated state."""
+        """Whether the api must be sent the keys of `by_key`. This is not part of the replicated state."""
         self.reload()
 
     def reload(self) -> None:
