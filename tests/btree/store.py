@@ -11,6 +11,10 @@ def use_tiny_pages(monkeypatch):
     monkeypatch.setattr(pages, "CHILDREN_MAX", 4)
 
 
+def own_bytes(page):
+    return sum(map(len, page.keys)) if page.height else page.size_bytes
+
+
 class PageStore:
     def __init__(self):
         self.rows, self.named, self.loaded, self.calls = {}, 0, 0, 0
@@ -23,12 +27,19 @@ class PageStore:
     def checkpoint(self):
         pass
 
+    def check_change(self, unstored_bytes):
+        pass
+
     def new_name(self):
         self.named += 1
         return self.named.to_bytes(NAME_BYTES)
 
     def commit(self, collection):
         changes = collection.changes(self.new_name)
+        written_bytes = sum(own_bytes(page) for _, _, page in changes.pages)
+        for top in (tree.root for tree in collection.trees):  # It counts if it has changed, wherever it is stored.
+            written_bytes += own_bytes(top) * (bool(top.unstored_bytes) - top.is_oversized)
+        assert collection.unstored_bytes == written_bytes
         for name, data, page in changes.pages:
             assert page.count
             assert not page.is_overfull

@@ -113,12 +113,16 @@ def test_pushes_leave_full_pages_and_write_one_path(store, at_end):
     assert len(collection.changes(store.new_name).pages) == 2
 
 
-@pytest.mark.parametrize("count", [1, 40])
-def test_large_members_stay_out_of_the_root(store, count):
-    collection = Collection.new("set", store)
-    for number in range(count):
-        collection.trees[0].put(b"%d" % number + bytes(100_000))
-    assert len(collection.changes(store.new_name).root) < 1_000
+@pytest.mark.parametrize("member", [b"%02d" + bytes(20_000), bytes(20_000) + b"%02d"], ids=["different", "similar"])
+def test_large_members_stay_out_of_the_root(store, member):
+    collection, present = Collection.new("set", store), set()
+    for number in random.Random(0).choices(range(30), k=120):
+        (tree,) = collection.trees
+        (tree.delete if number in present else tree.put)(member % number)
+        present ^= {number}
+        assert len(collection.changes(store.new_name).root) < 1_000
+        collection = store.commit(collection)
+        assert [key for key, _ in collection.trees[0].items()] == [member % one for one in sorted(present)]
 
 
 def test_the_stored_format(monkeypatch, store):

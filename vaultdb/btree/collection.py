@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgpack
 
-from vaultdb.btree import pages
 from vaultdb.btree.links import pack_page, unpack_page
 from vaultdb.btree.pages import EMPTY, Page, PageSource, encode_page, from_columns, parent_of, to_columns
 from vaultdb.btree.tree import Tree
 
 TREES = {"list": 1, "set": 1, "hash": 1, "zset": 2, "stream": 5}
 """The number of trees of each kind of collection. The length of the first tree is that of the collection."""
+SIZE_BYTES, _UNSTORED_BYTES = attrgetter("root.size_bytes"), attrgetter("root.unstored_bytes")
 
 
 class Changes(NamedTuple):
@@ -63,7 +64,12 @@ class Collection:
 
     @property
     def size_bytes(self) -> int:
-        return sum([tree.root.size_bytes for tree in self.trees])
+        return sum(map(SIZE_BYTES, self.trees))
+
+    @property
+    def unstored_bytes(self) -> int:
+        """The size of the pages that have changed since the root was decoded."""
+        return sum(map(_UNSTORED_BYTES, self.trees))
 
     @property
     def is_empty(self) -> bool:
@@ -81,12 +87,13 @@ class Collection:
         tops, children = [], []
         for tree in self.trees:
             top, garbage = tree.root, tree.garbage
-            if not top.height and top.size_bytes > pages.LEAF_BYTES_MAX:  # one large element must not inflate the root
+            if top.is_oversized:  # Every command reads the root, and unlike a page, it cannot be staged.
                 top = parent_of([b""], [top])
             tops.append(to_columns(top) if top.count else None)
             if top.height:
                 children += self._store_children(top, new_name, changes)
             while garbage:
+                self.source.checkpoint()
                 name, is_subtree, garbage = garbage
                 (changes.detached if is_subtree else changes.freed).append(name)
         return Changes(pack_page(children, msgpack.packb([self.kind, self.meta, tops])), *changes[1:])

@@ -45,6 +45,8 @@ class Page:
     """The size in bytes of the elements below each child."""
     count: int
     size_bytes: int
+    unstored_bytes: int = 0
+    """The size of the elements and separators in this page and below it that a commit would have to write."""
 
     @property
     def is_overfull(self) -> bool:
@@ -56,6 +58,11 @@ class Page:
     @property
     def is_sparse(self) -> bool:
         return 3 * len(self.keys) <= CHILDREN_MAX if self.height else 3 * self.size_bytes <= LEAF_BYTES_MAX
+
+    @property
+    def is_oversized(self) -> bool:
+        """Whether a page that cannot be split is larger than usual, because of one element or a few separators."""
+        return sum(map(len, self.keys)) > SEPARATOR_BYTES_MAX if self.height else self.size_bytes > LEAF_BYTES_MAX
 
     def part(self, name: bytes, start: int, stop: int) -> Page:
         """Return a page with a range of this page's elements or children."""
@@ -82,19 +89,24 @@ class PageSource(Protocol):
     def checkpoint(self) -> None:
         """Let other work run if the caller's time slice has ended."""
 
+    def check_change(self, unstored_bytes: int, /) -> None:
+        """Raise an exception if changed pages of this size cannot be committed."""
+
 
 def elements_bytes(keys: Sequence[bytes], values: Sequence[bytes]) -> int:
     return sum(map(len, keys)) + sum(map(len, values)) + ELEMENT_OVERHEAD_BYTES * len(keys)
 
 
 def leaf(name: bytes, keys: list[bytes], values: list[bytes]) -> Page:
-    return Page(name, 0, keys, values, _NO_CHILDREN, _NO_CHILDREN, len(keys), elements_bytes(keys, values))
+    size_bytes = elements_bytes(keys, values)
+    return Page(name, 0, keys, values, _NO_CHILDREN, _NO_CHILDREN, len(keys), size_bytes, size_bytes)
 
 
 def inner(
     name: bytes, height: int, keys: list[bytes], children: list[Any], counts: list[int], sizes: list[int]
 ) -> Page:
-    return Page(name, height, keys, children, counts, sizes, sum(counts), sum(sizes))
+    unstored_bytes = sum(map(len, keys)) + sum([child.unstored_bytes for child in children if type(child) is Page])
+    return Page(name, height, keys, children, counts, sizes, sum(counts), sum(sizes), unstored_bytes)
 
 
 def parent_of(keys: list[bytes], children: list[Page]) -> Page:
@@ -119,8 +131,11 @@ def from_columns(name: bytes, columns: list[Any], children: list[bytes]) -> Page
     if type(keys) is int:
         keys = [b""] * keys
     if height:
-        return inner(name, height, keys, children[: len(keys)], *columns[2:])
-    return leaf(name, keys, [b""] * values if type(values) is int else values)
+        counts, sizes = columns[2:]
+        return Page(name, height, keys, children[: len(keys)], counts, sizes, sum(counts), sum(sizes))
+    if type(values) is int:
+        values = [b""] * values
+    return Page(name, 0, keys, values, _NO_CHILDREN, _NO_CHILDREN, len(keys), elements_bytes(keys, values))
 
 
 def encode_page(page: Page) -> bytes:

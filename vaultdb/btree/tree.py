@@ -11,7 +11,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain, pairwise
-from os.path import commonprefix
 from typing import Any
 
 from vaultdb.btree import pages
@@ -20,6 +19,8 @@ from vaultdb.btree.pages import ELEMENT_OVERHEAD_BYTES, EMPTY, Page, PageSource,
 _Path = list[tuple[Page, int]]
 """The inner pages from the root downwards, each with the index of the next page among its children."""
 _BATCH_ELEMENTS = 256
+_PREFETCH_LEAF_BYTES_MAX = 16_384
+"""A larger leaf is loaded only when it is needed, so that a batch of them cannot exhaust the memory."""
 
 
 @dataclass(slots=True, eq=False)
@@ -87,6 +88,7 @@ class Tree:
         page = page or self.root
         if not page.height:
             return page.size_bytes
+        self.source.checkpoint()
         bounds = pairwise([0, *(bisect_left(keys, key) for key in page.keys[1:]), len(keys)])
         parts = {index: keys[start:stop] for index, (start, stop) in enumerate(bounds) if start < stop}
         if page.height == 1:
@@ -101,9 +103,11 @@ class Tree:
         for start in range(0, len(keys), _BATCH_ELEMENTS):
             batch = keys[start : start + _BATCH_ELEMENTS]
             level = [self.root] * len(batch)
-            while level[0].height:
-                pairs = zip(level, batch, strict=True)
-                level = self._load([page.values[bisect_right(page.keys, key, 1) - 1] for page, key in pairs])
+            for height in range(self.root.height, 0, -1):
+                places = [(page, bisect_right(page.keys, key, 1) - 1) for page, key in zip(level, batch, strict=True)]
+                level = self._load(
+                    [page.values[at] for page, at in places if height > 1 or page.sizes[at] <= _PREFETCH_LEAF_BYTES_MAX]
+                )
             for key in batch:
                 self.source.checkpoint()
                 yield key
@@ -179,6 +183,11 @@ class Tree:
 
     def insert(self, rank: int, values: Sequence[bytes]) -> None:
         """Insert values into a list, before the element with this rank."""
+        if len(values) > _BATCH_ELEMENTS:
+            for start in range(0, len(values), _BATCH_ELEMENTS):
+                self.insert(rank + start, values[start : start + _BATCH_ELEMENTS])
+                self.source.checkpoint()
+            return
         path, page, index = self._find_rank(rank)
         self._splice(path, page, index, index, [b""] * len(values), values)
 
@@ -225,19 +234,19 @@ class Tree:
         cut: int = 0,
     ) -> None:
         """Replace a range of the elements of the leaf at the end of `path`."""
-        new_keys, new_values, size_bytes = page.keys[:], page.values[:], page.size_bytes
+        new_keys, new_values, size = page.keys[:], page.values[:], page.size_bytes
         if start < stop:
-            size_bytes -= elements_bytes(new_keys[start:stop], new_values[start:stop])
+            size -= elements_bytes(new_keys[start:stop], new_values[start:stop])
         if keys:
-            size_bytes += elements_bytes(keys, values)
+            size += elements_bytes(keys, values)
         new_keys[start:stop], new_values[start:stop] = keys, values
-        changed = Page(page.name, 0, new_keys, new_values, page.counts, page.sizes, len(new_keys), size_bytes)
-        if size_bytes > pages.LEAF_BYTES_MAX and len(keys) == 1:  # a tree that grows at an end leaves full pages behind
+        changed = Page(page.name, 0, new_keys, new_values, page.counts, page.sizes, len(new_keys), size, size)
+        if size > pages.LEAF_BYTES_MAX and len(keys) == 1:  # a tree that grows at an end leaves full pages behind
             if start == page.count and all(index == len(parent.keys) - 1 for parent, index in path):
                 cut = -1
             elif stop == 0 and not any(index for _, index in path):
                 cut = 1
-        self._replace(path, changed, merges=merges and size_bytes < page.size_bytes, cut=cut)
+        self._replace(path, changed, merges=merges and size < page.size_bytes, cut=cut)
 
     def _replace(self, path: _Path, page: Page, *, merges: bool, cut: int = 0) -> None:
         """Put `page` at the end of `path`, and split, merge or drop pages on the way up to the root."""
@@ -260,13 +269,17 @@ class Tree:
             children, counts, sizes = parent.values[:], parent.counts[:], parent.sizes[:]
             count = parent.count + page.count - counts[index]
             size_bytes = parent.size_bytes + page.size_bytes - sizes[index]
+            unstored = (parent.unstored_bytes or sum(map(len, parent.keys))) + page.unstored_bytes
+            if type(old := children[index]) is Page:
+                unstored -= old.unstored_bytes
             children[index], counts[index], sizes[index] = page, page.count, page.size_bytes
-            page = Page(parent.name, parent.height, parent.keys, children, counts, sizes, count, size_bytes)
+            page = Page(parent.name, parent.height, parent.keys, children, counts, sizes, count, size_bytes, unstored)
         while page.height and len(page.keys) == 1:
             page = self._child(page, 0)
             self._free(page)
             page = replace(page, name=b"")
         self.root = page if page.count else EMPTY
+        self.source.check_change(page.unstored_bytes)
 
     def _merge(self, parent: Page, index: int, page: Page) -> Page | None:
         """Return the parent after merging its new child `page` with a neighbour, or None if neither has room."""
@@ -291,8 +304,10 @@ class Tree:
             self.garbage = child, height > 0, self.garbage
             return
         self._free(child)
-        for grandchild in child.values if height else ():
-            self._detach(grandchild, height - 1)
+        if height:
+            self.source.checkpoint()
+            for grandchild in child.values:
+                self._detach(grandchild, height - 1)
 
 
 def _with_children(page: Page, start: int, stop: int, keys: list[bytes], children: list[Page]) -> Page:
@@ -317,7 +332,13 @@ def _split(key: bytes, page: Page, cut: int = 0) -> tuple[list[bytes], list[Page
     cut = cut % width or width // 2
     separator = page.keys[cut]
     if separator and not page.height:
-        separator = separator[: len(commonprefix(page.keys[cut - 1 : cut + 1])) + 1]  # noqa: RUF071  not paths
+        separator = separator[: _common_length(page.keys[cut - 1], separator) + 1]
     left_keys, left = _split(key, page.part(page.name, 0, cut))
     right_keys, right = _split(separator, page.part(b"", cut, width))
     return left_keys + right_keys, left + right
+
+
+def _common_length(one: bytes, other: bytes) -> int:
+    """Return the length of the common prefix. A loop over the bytes of large members would stall the process."""
+    length = min(len(one), len(other))
+    return length - ((int.from_bytes(one[:length]) ^ int.from_bytes(other[:length])).bit_length() + 7) // 8

@@ -19,6 +19,7 @@ from vaultdb import limits
 Fields = dict[bytes, bytes]
 
 _quoted: Callable[[str], str] = json.encoder.encode_basestring
+_LOSSLESS = "surrogateescape"
 _FLAT_OBJECT = re.compile(rb'\{(?:[^"\[{]++|"(?:[^"\\]++|\\.)*+")*+')
 """Matches a JSON object that contains no array or object. Decoding those can take fifty times their size in memory."""
 _UNCHECKED_BRACKETS_MAX = 1_000
@@ -39,6 +40,8 @@ class RedisHash:
 
     def update(self, changes: Fields, bytes_max: int) -> bool:
         """Set fields. Returns False, and changes nothing, if the hash would become larger than `bytes_max`."""
+        if sum(map(len, changes)) + sum(map(len, changes.values())) > bytes_max:
+            return False  # Encoding many megabytes would stall the process.
         replaced = {name: self.fields[name] for name in changes if name in self.fields}
         size_bytes = self._size_bytes + _members_bytes(changes) - _members_bytes(replaced)
         if size_bytes > bytes_max:
@@ -98,8 +101,11 @@ def _members_bytes(fields: Fields) -> int:
 
 
 def encode_hash(fields: Fields) -> bytes:
-    members = ",".join(f"{_to_json_string(name)}:{_to_json_string(value)}" for name, value in fields.items())
-    return f"{{{members}}}".encode(errors="backslashreplace")
+    members = [
+        f"{_quoted(name.decode('utf-8', _LOSSLESS))}:{_quoted(value.decode('utf-8', _LOSSLESS))}"
+        for name, value in fields.items()
+    ]
+    return f"{{{','.join(members)}}}".encode(errors="backslashreplace")
 
 
 def decode_hash(value: bytes) -> Fields | None:
@@ -115,10 +121,6 @@ def decode_hash(value: bytes) -> Fields | None:
         return None
 
 
-def _to_json_string(field: bytes) -> str:
-    return _quoted(field.decode(errors="surrogateescape"))
-
-
 def _to_bytes(text: object) -> bytes:
     """Convert a decoded JSON string back to the bytes that it stands for.
 
@@ -126,4 +128,4 @@ def _to_bytes(text: object) -> bytes:
     """
     if type(text) is not str:
         raise TypeError(f"the fields and values of a hash must be strings, not {type(text).__name__}")
-    return text.encode(errors="surrogateescape")
+    return text.encode("utf-8", _LOSSLESS)

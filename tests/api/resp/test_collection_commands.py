@@ -9,7 +9,11 @@ import pytest
 from tests.api.resp.lua import test_execution
 from tests.btree.store import use_tiny_pages
 from vaultdb import limits
+from vaultdb.api.resp.commands import lookup_command
 from vaultdb.api.resp.datatypes import scanning
+from vaultdb.api.resp.replies import LimitExceeded
+from vaultdb.api.resp.txn.buffer import TxnBuffer
+from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.btree.tree import Tree
 from vaultdb.kv import hashes
 from vaultdb.versions import NEWEST
@@ -84,31 +88,69 @@ def test_commands_for_keys(run, kind):
     ("kind", "line", "message"),
     [
         ("list", "LMOVE k text LEFT LEFT", "WRONGTYPE"),
-        ("list", "RPUSH k a HUGE", "size limit"),
         ("set", "SMOVE k text 001", "WRONGTYPE"),
-        ("set", "SUNIONSTORE k k k", "split it"),
-        ("set", "SRANDMEMBER k -9223372036854775807", "split it"),
-        ("hash", "HSET k a 1 b HUGE", "size limit"),
         ("zset", "ZADD k 1 a nan b", "not a valid float"),
-        ("zset", "ZREMRANGEBYRANK k 0 120", "split it"),
-        ("zset", "ZREMRANGEBYRANK k 0 170", "split it"),
-        ("stream", "XADD k MAXLEN 1 * f HUGE", "size limit"),
         ("stream", "XACK k g 0-1 x", "Invalid stream ID"),
         ("stream", "XREADGROUP GROUP g c STREAMS k none > >", "NOGROUP"),
-        ("stream", "XREADGROUP GROUP g HUGE STREAMS k >", "exceeds the limit"),
     ],
 )
-def test_a_failed_command_changes_nothing_although_its_transaction_commits(run, monkeypatch, kind, line, message):
-    monkeypatch.setattr(limits, "COLLECTION_WORK_ELEMENTS_MAX", 100)
-    failing = [bytes(limits.VALUE_BYTES_MAX + 1) if word == "HUGE" else word for word in line.split()]
-
+def test_a_failed_command_changes_nothing_although_its_transaction_commits(run, kind, line, message):
     async def scenario(client):
         await fill(client, kind)
         await ask(client, "SET text x; XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 1 STREAMS k >")
         before = await ask(client, READ[kind] % "k")
-        error, _ = await client.multi(tuple(failing), ("RENAME", "k", "moved"))
+        error, _ = await client.multi(tuple(line.split()), ("RENAME", "k", "moved"))
         assert message in error
         assert await ask(client, READ[kind] % "moved") == before
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "message"),
+    [
+        ("list", "RPUSH k a HUGE", "size limit"),
+        ("set", "SUNIONSTORE k k k", "split it"),
+        ("set", "SRANDMEMBER k -9223372036854775807", "split it"),
+        ("set", "SSCAN k 0 MATCH HUGE", "use a shorter one"),
+        ("set", f"EXPIRE k {10**10}", "ten years"),
+        ("set", "SETRANGE new 2000000 x", "maximum allowed size"),
+        ("hash", "HSET k a 1 b HUGE", "size limit"),
+        ("zset", "ZREMRANGEBYRANK k 0 120", "split it"),
+        ("zset", "ZREMRANGEBYRANK k 0 170", "split it"),
+        ("zset", "ZPOPMIN k 120", "split it"),
+        ("stream", "XADD k MAXLEN 1 * f HUGE", "size limit"),
+        ("stream", "XREADGROUP GROUP g HUGE STREAMS k >", "use a shorter name"),
+    ],
+)
+def test_a_refusal_at_one_of_our_limits_says_so_and_changes_nothing(monkeypatch, kind, line, message):
+    keys = dict.fromkeys([b"k", b"new"])
+    buffer = TxnBuffer(keys, 1, 1, NEWEST.commands, PageLoader(pause=lambda: None))
+    buffer.hash_bytes_max = 100
+
+    def execute(*words):
+        request = [word if isinstance(word, bytes) else word.encode() for word in words]
+        return lookup_command(request).execute(request[1:], buffer)
+
+    for request in [*FILL[kind], *[("XGROUP", "CREATE", "k", "g", "0")] * (kind == "stream")]:
+        execute(*request)
+    before = execute(*(READ[kind] % "k").split())
+    monkeypatch.setattr(limits, "COLLECTION_WORK_ELEMENTS_MAX", 100)
+    with pytest.raises(LimitExceeded, match=message):
+        execute(*[bytes(limits.VALUE_BYTES_MAX + 1) if word == "HUGE" else word for word in line.split()])
+    assert execute(*(READ[kind] % "k").split()) == before
+
+
+def test_a_long_pattern_is_not_matched_against_a_large_member(run):
+    member = b"a" * 100_000
+
+    async def scenario(client):
+        await client.ask_all([("SADD", "set", member), ("HSET", "hash", member, 1)])
+        for name, key in (("SSCAN", "set"), ("HSCAN", "hash")):
+            assert "after its first *" in await client.ask(name, key, 0, "MATCH", b"*%bb*" % member[:8_000])
+            assert (await client.ask(name, key, 0, "MATCH", member[:8_000] + b"*a"))[1][0] == member
+        for pattern in (member, b"[a-z]" * 300):
+            assert "use a shorter one" in await client.ask("KEYS", pattern)
 
     run(scenario)
 
@@ -180,13 +222,39 @@ def test_a_script_sees_doubles_and_pairs_in_resp3(run):
 
 @pytest.mark.parametrize("line", ["RPUSH k X", "SADD k X", "ZADD k 1 X", "HSET k X X"])
 def test_elements_of_the_maximum_size(run, line):
-    elements = [(b"%d" % number).ljust(limits.VALUE_BYTES_MAX) for number in range(3)]
+    elements = [(b"%d" % number).rjust(limits.VALUE_BYTES_MAX) for number in range(5)]
 
     async def scenario(client):
         for element in elements:
-            assert await client.ask(*[element if word == "X" else word for word in line.split()]) in (1, 2, 3)
+            assert await client.ask(*[element if word == "X" else word for word in line.split()]) in range(1, 6)
         (found,) = await ask(client, READ[(await client.ask("TYPE", "k")).decode()] % "k")
         assert set(found) >= set(elements)
+
+    run(scenario)
+
+
+def test_a_stream_with_the_largest_entries_and_names(run):
+    fields = [b"f", bytes(limits.VALUE_BYTES_MAX - 1)]
+    key, group, *consumers = [(b"%d" % number).rjust(limits.KEY_BYTES_MAX, b"\xff") for number in range(5)]
+
+    async def scenario(client):
+        await client.ask("XGROUP", "CREATE", key, group, 0, "MKSTREAM")
+        for consumer in consumers:
+            entry = [await client.ask("XADD", key, "*", *fields), fields]
+            assert await client.ask("XREADGROUP", "GROUP", group, consumer, "STREAMS", key, ">") == [[key, [entry]]]
+        assert (await client.ask("XPENDING", key, group))[3] == [[consumer, b"1"] for consumer in consumers]
+        assert await client.ask("XGROUP", "DELCONSUMER", key, group, consumers[1]) == 1
+        assert await client.ask("XGROUP", "DESTROY", key, group) == 1
+
+    run(scenario)
+
+
+def test_values_that_are_not_returned_do_not_count_towards_the_reply(run, monkeypatch):
+    async def scenario(client):
+        client.node.hash_bytes_max = 100
+        await client.ask("HSET", "k", "a", bytes(2_000), "b", bytes(2_000))
+        monkeypatch.setattr(limits, "REDIS_ANSWER_BYTES_MAX", 1_000)
+        assert await ask(client, "HKEYS k; HRANDFIELD k 2") == [[b"a", b"b"]] * 2
 
     run(scenario)
 
@@ -208,6 +276,14 @@ def test_large_members_that_differ_only_at_their_end(run):
     async def scenario(client):
         assert [await client.ask("ZADD", "k", 1, member) for member in members] == [1] * 12
         assert [(await client.ask("ZPOPMIN", "k"))[0] for _ in members] == members
+
+    run(scenario)
+
+
+def test_the_number_of_deliveries_fits_into_64_bits(run):
+    async def scenario(client):
+        await ask(client, f"XGROUP CREATE k g 0 MKSTREAM; XADD k 1 f v; XCLAIM k g c 0 1 FORCE RETRYCOUNT {2**63 - 1}")
+        assert (await ask(client, "XCLAIM k g c 0 1; XPENDING k g - + 1"))[1][0][3] == 2**63 - 1
 
     run(scenario)
 

@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 from tests.api.resp.patient_client import PatientClient, until
+from vaultdb.api.resp import long_replies
+from vaultdb.api.resp.replies import encode
 
 ELEMENTS = [b"%0100d" % number for number in range(3_000)]
 
@@ -32,3 +34,11 @@ def test_a_long_reply_waits_for_its_client_and_is_not_interrupted(keeps_reading:
             await until(lambda: not client.protocol.dispatcher.is_busy)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("reply", [{b"entries": [b"x"] * 9_000}, [[[b"x"] * 30] * 30] * 30], ids=["in a map", "nested"])
+def test_elements_count_at_every_depth(reply: object) -> None:
+    parts = [*long_replies._encode([reply], 3)]
+    assert long_replies.is_long([reply])
+    assert b"".join(parts) == encode(reply, 3)
+    assert max(part.count(b"x") for part in parts) <= 1_024

@@ -12,15 +12,25 @@ from vaultdb.runtime import loop_slices
 _JOB = "Redis reply"
 _CHUNK_BYTES = 64 * limits.KIB
 _AGGREGATES = (list, dict)
+_STEP_ELEMENTS = 8 * loop_slices.STEP_ITEMS
 
 
 def is_long(replies: list[Reply]) -> bool:
     """Return whether any of the replies has more elements, at any depth, than are encoded in one step."""
-    return any(
-        len(reply) > loop_slices.STEP_ITEMS or (isinstance(reply, list) and is_long(reply))
-        for reply in replies
-        if isinstance(reply, _AGGREGATES)
-    )
+    for reply in replies:
+        if isinstance(reply, _AGGREGATES) and (len(reply) > loop_slices.STEP_ITEMS or _exceeds_step(reply)):
+            return True
+    return False
+
+
+def _exceeds_step(reply: Reply) -> bool:
+    """Return whether a list or dict has too many elements for one step, counting those at all depths."""
+    aggregates, count = [reply], 0
+    for one in aggregates:
+        if (count := count + len(one)) > _STEP_ELEMENTS:
+            return True
+        aggregates += [part for part in (one.values() if type(one) is dict else one) if isinstance(part, _AGGREGATES)]
+    return False
 
 
 async def send_in_slices(replies: list[Reply], protocol: int, writer: RespWriter) -> None:
@@ -41,10 +51,13 @@ async def send_in_slices(replies: list[Reply], protocol: int, writer: RespWriter
 def _encode(replies: list[Reply], protocol: int) -> Iterator[bytes]:
     for start in range(0, len(replies), loop_slices.STEP_ITEMS):
         step = replies[start : start + loop_slices.STEP_ITEMS]
-        if not is_long(step):
+        if not _exceeds_step(step):
             yield b"".join([encode(reply, protocol) for reply in step])
             continue
         for reply in step:
-            header, elements = split_aggregate(reply, protocol) if is_long([reply]) else (b"", [reply])
-            yield header
-            yield from _encode(elements, protocol)
+            if is_long([reply]):
+                header, elements = split_aggregate(reply, protocol)
+                yield header
+                yield from _encode(elements, protocol)
+            else:
+                yield encode(reply, protocol)

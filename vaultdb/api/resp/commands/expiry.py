@@ -9,7 +9,7 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.replies import CommandError, Reply
+from vaultdb.api.resp.replies import CommandError, LimitExceeded, Reply
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.kv import commands
 
@@ -37,7 +37,8 @@ def _ttl_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
     ttl_ms = time_ms - (wall_ms if unit.endswith(b"AT") else 0)
     if ttl_ms > limits.TTL_MS_MAX:
         longest = f"the maximum is {limits.TTL_MS_MAX // 1000} seconds (ten years)"
-        raise CommandError(f"ERR invalid expire time in '{command}' command: {longest}")
+        refusal = LimitExceeded if ttl_ms + wall_ms <= commands.INTEGER_MAX else CommandError  # Redis refuses it too.
+        raise refusal(f"ERR invalid expire time in '{command}' command: {longest}")
     return ttl_ms
 
 

@@ -24,6 +24,7 @@ from vaultdb.api.resp.replies import (
     OK,
     OVERFLOW,
     CommandError,
+    LimitExceeded,
     PairsReply,
     Reply,
     ReplyLimit,
@@ -79,7 +80,7 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> int:
 
 def _as_tree(buffer: TxnBuffer, key: bytes, fields: Fields) -> Collection:
     if not buffer.has_collections:
-        raise CommandError(
+        raise LimitExceeded(
             f"ERR the hash would exceed the size limit of {limits.VALUE_BYTES_MAX} bytes; run `vaultdb cluster upgrade`"
             " to allow larger hashes"
         )
@@ -164,8 +165,8 @@ def _hrandfield(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     fields = _fields(buffer, arguments[0])
     if isinstance(fields, dict):
         fields = Tree(leaf(b"", list(fields), list(fields.values())), buffer.new_collection("hash").source)
-    items = random_items(buffer, fields, count)
-    reply = PairsReply(chain.from_iterable(items)) if with_values else [name for name, _ in items]
+    items = chain.from_iterable(random_items(buffer, fields, count, with_values))
+    reply = PairsReply(items) if with_values else list(items)
     return reply if len(arguments) > 1 else next(iter(reply), None)
 
 
@@ -175,7 +176,7 @@ def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     number, fields = parse_cursor(cursor), _fields(buffer, key)
     if isinstance(fields, dict):
         pattern, _, _ = scan_options(options if fields else [])
-        cursor, items = b"0", [item for item in fields.items() if pattern.matches(item[0])]
+        cursor, items = b"0", pattern.select(fields.items())
     else:
         cursor, items = scan_tree(key, number, fields, options)
     return [cursor, list(chain.from_iterable(items))]

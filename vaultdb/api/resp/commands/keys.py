@@ -8,6 +8,7 @@ from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Subcommands
 from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.databases import PREFIXES, parse_database
+from vaultdb.api.resp.datatypes.access import paced_arguments
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, SYNTAX, CommandError, Reply, simple_string
 from vaultdb.api.resp.txn.buffer import TxnBuffer
@@ -19,7 +20,7 @@ def _plan_del(arguments: Arguments) -> WritePlan:
 
 
 def _del(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    return sum(map(buffer.delete, arguments))
+    return sum(map(buffer.delete, paced_arguments(buffer, arguments)))
 
 
 def _plan_exists(arguments: Arguments) -> ReadPlan:
@@ -27,7 +28,7 @@ def _plan_exists(arguments: Arguments) -> ReadPlan:
 
 
 def _exists(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    return sum(buffer.peek(key) is not None for key in arguments)
+    return sum(buffer.peek(key) is not None for key in paced_arguments(buffer, arguments))
 
 
 def _type(buffer: TxnBuffer, arguments: Arguments) -> Reply:

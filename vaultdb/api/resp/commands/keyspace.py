@@ -14,13 +14,14 @@ from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand
 from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.datatypes.scanning import CURSORS_MAX, parse_cursor, scan_options
-from vaultdb.api.resp.key_listing import matching_keys
+from vaultdb.api.resp.key_listing import JOB, matching_keys, select_keys
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.optimistic import read_all
 from vaultdb.errors import Rejected, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.runtime import loop_slices
 
 _TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
 """The maximum number of keys in one page of SCAN with TYPE, which has to read their values."""
@@ -69,14 +70,18 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
         return [b"0", []]
     limit = min(count, _TYPED_KEYS_MAX if kind else PAGE_KEYS_MAX)
     page = await node.scans.keys(ScanSpec(range_, session.level, limit))
-    keys = [key for key, _, _ in page.rows if pattern.matches(key.removeprefix(prefix))]
+    keys = await select_keys(pattern, [key for key, _, _ in page.rows], prefix)
     if kind:
         found = [one for part in await read_all(node, keys, session.level) for one in part.found]
-        keys = [
-            key for key, one in zip(keys, found, strict=True) if one is not None and type_of(one[VALUE_FIELD]) == kind
-        ]
+        keys = [key for key, one in zip(keys, found, strict=True) if one and await _type(one[VALUE_FIELD]) == kind]
     cursor = _cursors.add(page.next) if page.more else 0
     return [b"%d" % cursor, [key.removeprefix(prefix) for key in keys]]
+
+
+async def _type(value: bytes) -> bytes:
+    if len(value) > limits.STEP_BYTES:  # It may have to be decoded as JSON.
+        await loop_slices.checkpoint(JOB)
+    return type_of(value)
 
 
 async def _keys(node: Node, session: RedisSession, arguments: Arguments) -> Reply:

@@ -24,6 +24,7 @@ from vaultdb.api.resp.datatypes.access import (
     end_range,
     open_collection,
     paced,
+    paced_arguments,
     rank_range,
     read_values,
 )
@@ -58,11 +59,12 @@ def _open(buffer: TxnBuffer, key: bytes) -> tuple[Collection, Tree]:
 def _push(buffer: TxnBuffer, arguments: Arguments, *, at_end: bool, creates: bool = True) -> Reply:
     key, *values = arguments
     found, tree = _open(buffer, key)
-    if creates or tree:
-        check_elements(values)
-        tree.insert(len(tree) if at_end else 0, values if at_end else values[::-1])
-        buffer.put_collection(key, found)
-    return len(tree)
+    if not (length := tree.root.count) and not creates:
+        return 0
+    check_elements(values)
+    tree.insert(length if at_end else 0, values if at_end else values[::-1])
+    buffer.put_collection(key, found)
+    return length + len(values)
 
 
 def _take(buffer: TxnBuffer, key: bytes, at_end: bool, count: int = 1) -> list[bytes] | None:
@@ -98,7 +100,10 @@ def _blocking_pop(buffer: TxnBuffer, arguments: Arguments, *, at_end: bool) -> R
 
 
 def _take_from_first(buffer: TxnBuffer, keys: list[bytes], at_end: bool, count: int) -> Reply:
-    return next(([key, values] for key in keys if (values := _take(buffer, key, at_end, count))), None)
+    for key in paced_arguments(buffer, keys):
+        if values := _take(buffer, key, at_end, count):
+            return [key, values]
+    return None
 
 
 def _lmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:

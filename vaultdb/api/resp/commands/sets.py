@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from heapq import merge
 from itertools import groupby, islice
@@ -10,11 +10,15 @@ from itertools import groupby, islice
 from vaultdb.api.resp.arguments import NO_KEYS, Arguments, Options, counted_keys, parse_at_least, parse_signed_count
 from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.datatypes.access import (
+    by_length,
     check_elements,
     check_inputs,
     common_keys,
     delete_keys,
+    difference,
     open_collection,
+    open_inputs,
+    paced,
     put_items,
     random_items,
     read_items,
@@ -25,7 +29,7 @@ from vaultdb.api.resp.replies import SYNTAX, CommandError, Reply, SetReply
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
 
-_Operation = Callable[[list[Tree]], Iterator[bytes]]
+_Operation = Callable[[list[Tree]], Iterable[bytes]]
 
 
 def _members(buffer: TxnBuffer, key: bytes) -> Tree:
@@ -77,7 +81,7 @@ def _sample(buffer: TxnBuffer, arguments: Arguments, parse_count: Callable[[byte
     if len(arguments) > 2:
         raise CommandError(SYNTAX)
     count = parse_count(arguments[1]) if len(arguments) > 1 else 1
-    return [member for member, _ in random_items(buffer, _members(buffer, arguments[0]), count)]
+    return [member for (member,) in random_items(buffer, _members(buffer, arguments[0]), count)]
 
 
 def _srandmember(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -97,23 +101,20 @@ def _sscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     return [cursor, [member for member, _ in items]]
 
 
-def _union(trees: list[Tree]) -> Iterator[bytes]:
+def _union(trees: list[Tree]) -> Iterable[bytes]:
+    trees, source = by_length(trees), trees[0].source
     check_inputs(trees)
-    return (member for (member, _), _ in groupby(merge(*[tree.items() for tree in trees])))
+    items = merge(*[tree.items() for tree in paced(source, trees) if tree])
+    return (member for (member, _), _ in groupby(paced(source, items)))
 
 
-def _intersection(trees: list[Tree]) -> Iterator[bytes]:
-    check_inputs([min(trees, key=len)])
-    return common_keys(sorted(trees, key=len))
-
-
-def _difference(trees: list[Tree]) -> Iterator[bytes]:
-    check_inputs(trees[:1])
-    return common_keys(trees, in_others=False)
+def _intersection(trees: list[Tree]) -> Iterable[bytes]:
+    check_inputs(by_length(trees)[:1])
+    return common_keys(trees)
 
 
 def _combine(operation: _Operation, buffer: TxnBuffer, keys: Arguments) -> Reply:
-    return SetReply(operation([_members(buffer, key) for key in keys]))
+    return SetReply(operation(open_inputs(buffer, keys, "set")))
 
 
 def _combine_and_store(operation: _Operation, buffer: TxnBuffer, keys: Arguments) -> Reply:
@@ -127,7 +128,7 @@ def _sintercard(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     if count >= len(arguments):
         raise CommandError("ERR Number of keys can't be greater than number of args")
     limit = parse_limit(Options(arguments[1 + count :]))
-    return count_common([_members(buffer, key) for key in counted_keys(arguments)], limit)
+    return count_common(open_inputs(buffer, counted_keys(arguments), "set"), limit)
 
 
 def parse_limit(options: Options) -> int:
@@ -141,7 +142,7 @@ def parse_limit(options: Options) -> int:
 
 
 def count_common(trees: list[Tree], limit: int) -> int:
-    return sum(1 for _ in islice(common_keys(sorted(trees, key=len)), limit or None))
+    return sum(1 for _ in islice(common_keys(trees), limit or None))
 
 
 _read = partial(KeyCommand, group="set")
@@ -161,11 +162,11 @@ COMMANDS = (
     _read("sscan key cursor [MATCH pattern] [COUNT count]", "Iterate over the members", _sscan),
     _read("sunion key+", "Get the union of sets", partial(_combine, _union)),
     _read("sinter key+", "Get the intersection of sets", partial(_combine, _intersection)),
-    _read("sdiff key+", "Get the difference of sets", partial(_combine, _difference)),
+    _read("sdiff key+", "Get the difference of sets", partial(_combine, difference)),
     _write("sunionstore destination key+", "Store the union of sets", partial(_combine_and_store, _union)),
     _write("sinterstore destination key+", "Store the intersection of sets",
         partial(_combine_and_store, _intersection)),
-    _write("sdiffstore destination key+", "Store the difference of sets", partial(_combine_and_store, _difference)),
+    _write("sdiffstore destination key+", "Store the difference of sets", partial(_combine_and_store, difference)),
     _read("sintercard numkeys key+ [LIMIT limit]", "Count the members of an intersection",
         _sintercard, find_keys=counted_keys),
 )  # fmt: skip

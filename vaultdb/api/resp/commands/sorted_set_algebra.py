@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
-from functools import partial, reduce
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from vaultdb.api.resp.arguments import Arguments, Options, counted_keys, parse_double, parse_integer
 from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.commands.sets import count_common, parse_limit
-from vaultdb.api.resp.datatypes.access import check_inputs, common_keys, in_order, open_collection
+from vaultdb.api.resp.datatypes.access import check_inputs, common_keys, difference, in_order, open_inputs, paced
 from vaultdb.api.resp.datatypes.sorted_set import Scored, decode_score, scored_reply, store_sorted_set
 from vaultdb.api.resp.replies import SYNTAX, CommandError, Reply
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
 
 _Aggregate = Callable[[float, float], float]
-_Inputs = list[tuple[Tree, float]]
-"""The members of each input, and its weight."""
-_Operation = Callable[[_Inputs, _Aggregate], Iterator[Scored]]
+_Operation = Callable[[list[Tree], list[float], _Aggregate], Iterable[Scored]]
+"""Takes the members of each input, their weights, and the function that combines two scores."""
+_BAD_WEIGHT = "ERR weight value is not a float"
 
 
 def _or_zero(number: float) -> float:
@@ -32,28 +32,35 @@ def _score(value: bytes | None) -> float:
     return decode_score(value) if value else 1.0
 
 
-def _union(inputs: _Inputs, aggregate: _Aggregate) -> Iterator[Scored]:
-    check_inputs([tree for tree, _ in inputs])
+def _weighted(trees: list[Tree], weights: list[float]) -> list[tuple[Tree, float]]:
+    """Return the inputs, beginning with the shortest. Redis adds in this order, which affects the rounding."""
+    order = in_order(trees[0].source, ((len(tree), at) for at, tree in enumerate(trees)))
+    return [(trees[at], weights[at]) for _, at in order]
+
+
+def _union(trees: list[Tree], weights: list[float], aggregate: _Aggregate) -> Iterable[Scored]:
+    check_inputs(trees)
     scores: dict[bytes, float] = {}
-    for tree, weight in inputs:
+    for tree, weight in paced(trees[0].source, _weighted(trees, weights)):
         for member, value in tree.items():
             score = _or_zero(weight * _score(value))
             scores[member] = aggregate(scores[member], score) if member in scores else score
-    return iter(scores.items())
+    return scores.items()
 
 
-def _intersection(inputs: _Inputs, aggregate: _Aggregate) -> Iterator[Scored]:
-    trees = [tree for tree, _ in inputs]
-    check_inputs(trees[:1])
+def _intersection(trees: list[Tree], weights: list[float], aggregate: _Aggregate) -> Iterable[Scored]:
+    (first, first_weight), *others = _weighted(trees, weights)
+    check_inputs([first])
     for member in common_keys(trees):
-        first, *others = [weight * _score(tree.get(member)) for tree, weight in inputs]
-        yield member, reduce(aggregate, others, _or_zero(first))
+        first.source.checkpoint()
+        score = _or_zero(first_weight * _score(first.get(member)))
+        for tree, weight in paced(first.source, others):
+            score = aggregate(score, weight * _score(tree.get(member)))
+        yield member, score
 
 
-def _difference(inputs: _Inputs, _: _Aggregate) -> Iterator[Scored]:
-    trees = [tree for tree, _ in inputs]
-    check_inputs(trees[:1])
-    return ((member, _score(trees[0].get(member))) for member in common_keys(trees, in_others=False))
+def _difference(trees: list[Tree], _: list[float], __: _Aggregate) -> Iterable[Scored]:
+    return ((member, _score(value)) for member, value in difference(trees).items())
 
 
 def _open_inputs(name: str, buffer: TxnBuffer, arguments: Arguments) -> tuple[list[Tree], Options]:
@@ -62,8 +69,7 @@ def _open_inputs(name: str, buffer: TxnBuffer, arguments: Arguments) -> tuple[li
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
     if count >= len(arguments):
         raise CommandError(SYNTAX)
-    trees = [open_collection(buffer, key, "zset", "set").trees[0] for key in counted_keys(arguments)]
-    return trees, Options(arguments[1 + count :])
+    return open_inputs(buffer, counted_keys(arguments), "zset", "set"), Options(arguments[1 + count :])
 
 
 def _combine(name: str, operation: _Operation, buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -72,17 +78,14 @@ def _combine(name: str, operation: _Operation, buffer: TxnBuffer, arguments: Arg
     weights, aggregate, with_scores = [1.0] * len(trees), _AGGREGATES[b"SUM"], False
     for option in options.names():
         if option == b"WEIGHTS" and is_weighted and len(options) >= len(trees):
-            weights = [parse_double(options.value(), "ERR weight value is not a float") for _ in trees]
+            weights = [parse_double(options.value(), _BAD_WEIGHT) for _ in paced(trees[0].source, trees)]
         elif option == b"AGGREGATE" and is_weighted and (choice := options.value().upper()) in _AGGREGATES:
             aggregate = _AGGREGATES[choice]
         elif option == b"WITHSCORES" and not stores:
             with_scores = True
         else:
             raise CommandError(SYNTAX)
-    inputs = list(zip(trees, weights, strict=True))
-    if is_weighted:
-        inputs.sort(key=lambda pair: len(pair[0]))  # Redis adds in this order, which affects the rounding
-    items = operation(inputs, aggregate)
+    items = operation(trees, weights, aggregate)
     if stores:
         return store_sorted_set(buffer, arguments[0], items)
     ordered = in_order(trees[0].source, ((score, member) for member, score in items))

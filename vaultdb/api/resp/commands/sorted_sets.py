@@ -16,7 +16,16 @@ from vaultdb.api.resp.arguments import (
     parse_timeout_ms,
 )
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import check_elements, check_reply, end_range, keys_to_change, random_items
+from vaultdb.api.resp.datatypes.access import (
+    check_elements,
+    check_reply,
+    check_work,
+    end_range,
+    in_order,
+    keys_to_change,
+    paced_arguments,
+    random_items,
+)
 from vaultdb.api.resp.datatypes.scanning import parse_cursor, scan_tree
 from vaultdb.api.resp.datatypes.sorted_set import decode_score, open_sorted_set, scored_reply
 from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, format_double
@@ -26,19 +35,19 @@ _ADD_FLAGS = frozenset((b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"))
 _ENDS = b"MIN", b"MAX"
 
 
-def _parse_zadd(words: Arguments) -> tuple[set[bytes], list[float], list[bytes]]:
+def _parse_zadd(buffer: TxnBuffer, words: Arguments) -> tuple[set[bytes], list[float], list[bytes]]:
     given = list(takewhile(_ADD_FLAGS.__contains__, map(bytes.upper, words)))
     flags, pairs = set(given), words[len(given) :]
     if not pairs or len(pairs) % 2:
         raise CommandError(SYNTAX)
-    if flags >= {b"NX", b"XX"}:
+    if b"NX" in flags and b"XX" in flags:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
-    if len(flags & {b"NX", b"GT", b"LT"}) > 1:
+    if flags and len(flags & {b"NX", b"GT", b"LT"}) > 1:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if b"INCR" in flags and len(pairs) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     check_elements(pairs)
-    return flags, list(map(parse_double, pairs[::2])), pairs[1::2]
+    return flags, list(map(parse_double, paced_arguments(buffer, pairs[::2]))), pairs[1::2]
 
 
 def _new_score(flags: set[bytes], old: float | None, score: float) -> float | None:
@@ -53,7 +62,7 @@ def _new_score(flags: set[bytes], old: float | None, score: float) -> float | No
 
 
 def _zadd(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    flags, scores, members = _parse_zadd(arguments[1:])
+    flags, scores, members = _parse_zadd(buffer, arguments[1:])
     zset, count, new = open_sorted_set(buffer, arguments[0]), 0, None
     changes: dict[bytes, float] = {}
     for member, score in zip(keys_to_change(zset.members, members), scores, strict=True):
@@ -96,10 +105,11 @@ def _zrank(buffer: TxnBuffer, arguments: Arguments, *, reverse: bool = False) ->
 
 def _take_from_first(buffer: TxnBuffer, keys: list[bytes], highest: bool, count: int) -> Reply:
     """Pop from the first sorted set that exists. Return its key and the pairs of member and score, or None."""
-    for key in keys:
+    for key in paced_arguments(buffer, keys):
         if (zset := open_sorted_set(buffer, key)) and count:
             start, stop = end_range(len(zset), count, highest)
             check_reply(zset.order, start, stop)
+            check_work(min(count, len(zset) - count))
             pairs = list(map(list, zset.read(start, stop, highest)))
             zset.remove(start, stop)
             buffer.put_collection(key, zset.collection)
@@ -133,15 +143,16 @@ def _bzmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 def _zrandmember(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     count, with_scores = parse_sample(arguments[1:], b"WITHSCORES")
-    items = random_items(buffer, open_sorted_set(buffer, arguments[0]).members, count)
+    items = random_items(buffer, open_sorted_set(buffer, arguments[0]).members, count, with_values=True)
     reply = scored_reply(((member, decode_score(score)) for member, score in items), with_scores)
     return reply if len(arguments) > 1 else next(iter(reply), None)
 
 
 def _zscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     key, cursor, *options = arguments
-    cursor, items = scan_tree(key, parse_cursor(cursor), open_sorted_set(buffer, key).members, options)
-    by_score = sorted((score, member) for member, score in items)  # the order of a small sorted set in Redis
+    number, tree = parse_cursor(cursor), open_sorted_set(buffer, key).members
+    cursor, items = scan_tree(key, number, tree, options)
+    by_score = in_order(tree.source, (item[::-1] for item in items))  # the order of a small sorted set in Redis
     return [cursor, [part for score, member in by_score for part in (member, format_double(decode_score(score)))]]
 
 

@@ -7,6 +7,7 @@ from itertools import islice
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_integer, shown
 from vaultdb.api.resp.command import KeyCommand, KeyHandler, Subcommands
+from vaultdb.api.resp.datatypes.access import paced
 from vaultdb.api.resp.datatypes.stream import Group, Stream, format_id, parse_id, parse_position
 from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, CommandError, Reply, ReplyLimit, simple_string
 from vaultdb.api.resp.txn.buffer import TxnBuffer
@@ -107,18 +108,20 @@ def _progress(group: Group) -> dict[bytes, Reply]:
 
 
 def _info_groups(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    return [
-        {b"name": one.name, b"consumers": len(one.consumers()), b"pending": one.count_pending(), **_progress(one)}
+    rows = (
+        {b"name": one.name, b"consumers": one.count_consumers(), b"pending": one.count_pending(), **_progress(one)}
         for one in _all_groups(_stream(buffer, arguments[0], NO_SUCH_KEY))
-    ]
+    )
+    return list(map(ReplyLimit().check, rows))
 
 
 def _info_consumers(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     group = _group(_stream(buffer, arguments[0], NO_SUCH_KEY), arguments[1])
-    return [
+    rows = (
         {b"name": name, b"pending": group.count_pending(name), b"idle": max(0, buffer.wall_ms - seen_ms)}
-        for name, seen_ms in group.consumers()
-    ]
+        for name, seen_ms in paced(group.stream.owned.source, group.consumers())
+    )
+    return list(map(ReplyLimit().check, rows))
 
 
 def _info_stream(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -143,7 +146,8 @@ def _info_stream(buffer: TxnBuffer, arguments: Arguments) -> Reply:
             count = number if (number := parse_integer(text)) >= 0 else _FULL_COUNT_DEFAULT
         case _:
             raise _wrong_options("XINFO", "STREAM")
-    entries, limit = stream.read(count=count), ReplyLimit()
+    limit = ReplyLimit()
+    entries = list(map(limit.check, stream.entries_from(0, count=count)))
     return info | {b"entries": entries, b"groups": [_full_info(group, count, limit) for group in _all_groups(stream)]}
 
 
@@ -155,8 +159,11 @@ def _full_info(group: Group, count: int, limit: ReplyLimit) -> Reply:
         ]
         return {b"pel-count": group.count_pending(consumer), b"pending": rows}
 
-    consumers = [{b"name": name, b"seen-time": seen_ms, **pending(name)} for name, seen_ms in group.consumers()]
-    return {b"name": group.name, **_progress(group), **pending(None), b"consumers": consumers}
+    consumers = [
+        limit.check({b"name": name, b"seen-time": seen_ms}) | pending(name)
+        for name, seen_ms in paced(group.stream.owned.source, group.consumers())
+    ]
+    return limit.check({b"name": group.name, **_progress(group)}) | pending(None) | {b"consumers": consumers}
 
 
 def _command(name: str, summary: str, handlers: dict[str, KeyHandler], *, writes: bool = False) -> KeyCommand:

@@ -8,6 +8,7 @@ from itertools import islice
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_at_least, parse_integer, shown
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.datatypes.access import paced, paced_arguments
 from vaultdb.api.resp.datatypes.stream import Delivery, Group, Stream, format_id, open_group, parse_bound, parse_id
 from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, CommandError, Reply, ReplyLimit
 from vaultdb.api.resp.txn.buffer import TxnBuffer
@@ -28,7 +29,8 @@ def _pending_summary(group: Group) -> Reply:
     if not (total := group.count_pending()):
         return [0, None, None, NULL_ARRAY]
     (first, _), (last, _) = next(group.pending()), next(group.pending(reverse=True))
-    owners = [[name, b"%d" % count] for name, _ in group.consumers() if (count := group.count_pending(name))]
+    consumers = paced(group.stream.owned.source, group.consumers())
+    owners = [[name, b"%d" % count] for name, _ in consumers if (count := group.count_pending(name))]
     return [total, format_id(first), format_id(last), owners]
 
 
@@ -110,13 +112,13 @@ def _xclaim(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     key, name, consumer, idle, *words = arguments
     group, ids = open_group(buffer, key, name), []
     claim = _Claim(consumer, buffer.wall_ms, parse_integer(idle, "ERR Invalid min-idle-time argument for XCLAIM"))
-    for word in words:
+    for word in paced_arguments(buffer, words):
         try:
             ids.append(parse_id(word))
         except CommandError:
             break
     claim.parse_options(Options(words[len(ids) :]))
-    for entry_id in ids:
+    for entry_id in paced_arguments(buffer, ids):
         claim.examine(group, entry_id, group.delivery(entry_id))
     claim.save(group)
     return claim.claimed

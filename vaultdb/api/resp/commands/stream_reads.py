@@ -9,10 +9,11 @@ from itertools import islice
 
 from vaultdb.api.resp.arguments import Arguments, Options, check_timeout_ms, parse_integer
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import paced
+from vaultdb.api.resp.datatypes.access import paced_arguments
 from vaultdb.api.resp.datatypes.stream import Delivery, Group, Stream, format_id, open_group, parse_id
 from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, ReplyLimit, StreamsReply
 from vaultdb.api.resp.txn.buffer import TxnBuffer
+from vaultdb.api.resp.txn.pages import check_change
 
 _ONLY_IN_GROUPS = "ERR The {} option is only supported by XREADGROUP. You called XREAD instead."
 _UNBALANCED = "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
@@ -49,8 +50,8 @@ class _Request:
                 raise CommandError(_ONLY_IN_GROUPS.format(option.decode()))
         if len(options) % 2:
             raise CommandError(_UNBALANCED)
-        self.keys = [options.value() for _ in range(len(options) // 2)]
-        self.ids = list(options)
+        rest = list(options)
+        self.keys, self.ids = rest[: len(rest) // 2], rest[len(rest) // 2 :]
 
     def nothing_found(self, arguments: Arguments | None = None) -> Reply:
         if self.timeout_ms is None:
@@ -67,14 +68,14 @@ def _find_keys(arguments: Arguments) -> list[bytes]:
 def _xread(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     request, reply, positions = _Request(arguments, buffer.wall_ms, in_group=False), StreamsReply(), []
     limit = ReplyLimit()
-    for key, text in zip(request.keys, request.ids, strict=True):
+    for key, text in zip(paced_arguments(buffer, request.keys), request.ids, strict=True):
         stream = Stream(buffer, key)
         if text == b">":
             raise CommandError(_NEW_WITHOUT_GROUP)
         after = stream.last_id if text == b"$" else parse_id(text)
         positions.append(format_id(after))
-        if entries := stream.read(after + 1, count=request.count):
-            reply += key, limit.check(entries) if reply else entries
+        if entries := list(map(limit.check, stream.entries_from(after + 1, count=request.count))):
+            reply += key, entries
     return reply or request.nothing_found(arguments[: -len(positions)] + positions)
 
 
@@ -83,10 +84,12 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     if request.group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     changed: dict[bytes, Group] = {}
-    for key, text in zip(request.keys, request.ids, strict=True):
+    changed_bytes = 0
+    for key, text in zip(paced_arguments(buffer, request.keys), request.ids, strict=True):
         group = changed.get(key) or open_group(buffer, key, request.group, " in XREADGROUP with GROUP option")
         if text == b"$":
             raise CommandError(_LAST_IN_GROUP)
+        changed_bytes -= group.stream.unstored_bytes if key in changed else 0
         if text == b">":
             entries = list(map(limit.check, _deliver_new(group, request, buffer.wall_ms)))
         else:
@@ -97,13 +100,16 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         if entries or (text != b">" and not group.has_consumer(request.consumer)):
             group.touch_consumer(request.consumer, buffer.wall_ms)
             changed[key] = group
-    for group in changed.values():
+        if key in changed:
+            changed_bytes += group.stream.unstored_bytes
+            check_change(changed_bytes)  # The buffer sees no change until all streams have been read.
+    for group in paced_arguments(buffer, [*changed.values()]):
         group.save()
     return reply or request.nothing_found()
 
 
 def _deliver_new(group: Group, request: _Request, now_ms: int) -> Iterator[Reply]:
-    for entry in paced(group.stream.entries.source, group.stream.read(group.last_id + 1, count=request.count)):
+    for entry in group.stream.entries_from(group.last_id + 1, count=request.count):
         group.advance(parse_id(entry[0]))
         if request.needs_ack:
             group.deliver(group.last_id, Delivery(request.consumer, now_ms, 1))

@@ -7,7 +7,7 @@ from functools import partial
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_integer
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.datatypes.access import keys_to_change
+from vaultdb.api.resp.datatypes.access import keys_to_change, paced_arguments
 from vaultdb.api.resp.datatypes.stream import ID_MAX, SEQUENCES, Stream, format_id, id_key, parse_bound, parse_id
 from vaultdb.api.resp.replies import NO_SUCH_KEY, NULL_ARRAY, OK, SYNTAX, CommandError, Reply, wrong_arity
 from vaultdb.api.resp.txn.buffer import TxnBuffer
@@ -126,7 +126,7 @@ def _xtrim(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 def _xdel(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     stream = Stream(buffer, arguments[0])
-    keys = [id_key(parse_id(text)) for text in arguments[1:] if stream.exists]
+    keys = [id_key(parse_id(text)) for text in paced_arguments(buffer, arguments[1:]) if stream.exists]
     if deleted := [key for key in keys_to_change(stream.entries, keys) if stream.entries.delete(key)]:
         stream.max_deleted_id = max(stream.max_deleted_id, int.from_bytes(max(deleted)))
         stream.save()

@@ -12,7 +12,7 @@ from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Planner
 from vaultdb.api.resp.commands.expiry import lifetime_ms
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
-from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, Reply, wrong_arity
+from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, LimitExceeded, Reply, wrong_arity
 from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer, check_key_and_value, string_of
 from vaultdb.kv import commands
 from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
@@ -185,7 +185,7 @@ def _setrange(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     if not part:
         return len(item.value)
     if offset + len(part) > limits.VALUE_BYTES_MAX:
-        raise CommandError(TOO_LONG)
+        raise LimitExceeded(TOO_LONG)
     value = item.value.ljust(offset, b"\0")
     value = value[:offset] + part + value[offset + len(part) :]
     buffer.put(key, item._replace(value=value))
@@ -236,7 +236,9 @@ def add_floats(current: Decimal, delta: Decimal) -> bytes:
     text = f"{total:f}"
     text = text.rstrip("0").rstrip(".") if "." in text else text
     if len(text) > _FLOAT_CHARACTERS_MAX:
-        raise CommandError(f"ERR the result of the increment would be longer than {_FLOAT_CHARACTERS_MAX} characters")
+        raise LimitExceeded(
+            f"ERR the result of the increment would be longer than {_FLOAT_CHARACTERS_MAX} characters; use fewer digits"
+        )
     return b"0" if text == "-0" else text.encode()
 
 

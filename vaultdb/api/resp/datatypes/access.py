@@ -1,20 +1,24 @@
 """Opens and stores the collections of a transaction, and bounds what one command may read or change.
 
 A handler works on a private fork of a collection and stores it last, so a command that fails changes nothing. All
-functions raise CommandError.
+functions raise CommandError, which is a LimitExceeded if Redis would have executed the command.
+
+Other requests run, and an execution can be ended, only at a checkpoint. A tree reaches one for each leaf that it reads
+in a range or builds. Any other loop whose length a client controls must use `paced` or `paced_arguments`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Sized
 from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.resp.replies import REPLY_TOO_LARGE, WRONG_TYPE, CommandError, ReplyLimit
+from vaultdb.api.resp.replies import REPLY_TOO_LARGE, WRONG_TYPE, CommandError, LimitExceeded, ReplyLimit, reply_bytes
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
-from vaultdb.btree.collection import Collection
+from vaultdb.btree.collection import SIZE_BYTES, Collection
 from vaultdb.btree.pages import LEAF_BYTES_MAX, PageSource
 from vaultdb.btree.tree import Tree
 
@@ -23,6 +27,11 @@ _FEW_ELEMENTS = 4
 """Up to this many keys are put one by one, without checking whether they can be appended a leaf at a time."""
 _BATCH_ELEMENTS = 256
 _SORT_RUN_ELEMENTS = 4_096
+_REPLY_ELEMENT_BYTES_MIN = reply_bytes(b"")
+_LENGTH = attrgetter("root.count")
+ELEMENT_TOO_LARGE = (
+    f"ERR the element exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes; split it into several elements"
+)
 _TOO_MUCH_WORK = (
     f"ERR the command would process more than {limits.COLLECTION_WORK_ELEMENTS_MAX} elements or"
     f" {limits.COLLECTION_CHANGE_BYTES_MAX} bytes at once; split it into smaller commands"
@@ -39,6 +48,13 @@ def open_collection(buffer: TxnBuffer, key: bytes, *kinds: str) -> Collection:
     raise CommandError(WRONG_TYPE)
 
 
+def open_inputs(buffer: TxnBuffer, keys: Sequence[bytes], *kinds: str) -> list[Tree]:
+    """Return the first tree of each key's collection. A key that is repeated gets the same object each time."""
+    distinct = paced_arguments(buffer, [*dict.fromkeys(keys)])
+    trees = {key: open_collection(buffer, key, *kinds).trees[0] for key in distinct}
+    return [*map(trees.__getitem__, keys)]
+
+
 def store_result(buffer: TxnBuffer, key: bytes, result: Collection) -> int:
     """Replace a key of any type, and its ttl, with a new collection. Return its length."""
     if result.is_empty:
@@ -50,13 +66,13 @@ def store_result(buffer: TxnBuffer, key: bytes, result: Collection) -> int:
 
 def check_elements(elements: Iterable[bytes]) -> None:
     if max(map(len, elements)) > limits.VALUE_BYTES_MAX:
-        raise CommandError(f"ERR the element exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes")
+        raise LimitExceeded(ELEMENT_TOO_LARGE)
 
 
 def check_work(count: int, size_bytes: int = 0) -> None:
     """Refuse a command that would hold too many elements in memory."""
     if count > limits.COLLECTION_WORK_ELEMENTS_MAX or size_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
-        raise CommandError(_TOO_MUCH_WORK)
+        raise LimitExceeded(_TOO_MUCH_WORK)
 
 
 def keys_to_change(tree: Tree, keys: Sequence[bytes]) -> Iterable[bytes]:
@@ -68,6 +84,9 @@ def keys_to_change(tree: Tree, keys: Sequence[bytes]) -> Iterable[bytes]:
 
 def put_items(tree: Tree, items: dict[bytes, bytes]) -> dict[bytes, bytes]:
     """Set keys, and return the previous values of those that existed."""
+    if len(items) == 1:
+        ((key, value),) = items.items()
+        return {} if (old := tree.put(key, value)) is None else {key: old}
     if len(items) > _FEW_ELEMENTS and tree.rank(min(items)) == len(tree):
         tree.extend(in_order(tree.source, items.items()))
         return {}
@@ -76,6 +95,8 @@ def put_items(tree: Tree, items: dict[bytes, bytes]) -> dict[bytes, bytes]:
 
 def delete_keys(tree: Tree, keys: Sequence[bytes]) -> int:
     """Delete keys, and return how many of them existed."""
+    if len(keys) == 1:
+        return int(tree.delete(keys[0]) is not None)
     return sum([tree.delete(key) is not None for key in keys_to_change(tree, keys)])
 
 
@@ -92,8 +113,9 @@ def end_range(length: int, count: int, at_end: bool) -> tuple[int, int]:
 
 def check_reply(tree: Tree, start: int, stop: int) -> None:
     """Refuse a range that is too large for a reply, without reading it."""
-    if tree.root.size_bytes > limits.REDIS_ANSWER_BYTES_MAX < tree.size_between(start, stop):
-        raise CommandError(REPLY_TOO_LARGE)
+    most = limits.REDIS_ANSWER_BYTES_MAX
+    if (stop - start) * _REPLY_ELEMENT_BYTES_MIN > most or tree.root.size_bytes > most < tree.size_between(start, stop):
+        raise LimitExceeded(REPLY_TOO_LARGE)
 
 
 def read_items(tree: Tree, start: int, stop: int, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -122,19 +144,30 @@ def random_ranks(buffer: TxnBuffer, length: int, count: int) -> Iterator[int]:
         yield buffer.random.randrange(length)
 
 
-def random_items(buffer: TxnBuffer, tree: Tree, count: int) -> Iterator[Sequence[bytes]]:
-    """Yield random keys with their values, for a reply. `count` is as for `random_ranks`."""
-    if count >= len(tree):
-        return read_items(tree, 0, len(tree))
-    limit, ranks = ReplyLimit(), random_ranks(buffer, len(tree), count)
-    return (limit.check(list(tree.at(rank))) for rank in paced(tree.source, ranks))
+def random_items(buffer: TxnBuffer, tree: Tree, count: int, with_values: bool = False) -> Iterator[list[bytes]]:
+    """Yield random keys for a reply, each in a list with its value if that is wanted. `count` is as for
+    `random_ranks`.
+    """
+    ranks, limit = random_ranks(buffer, len(tree), count), ReplyLimit()
+    items = tree.items() if count >= len(tree) else map(tree.at, ranks)
+    return (limit.check([key, value] if with_values else [key]) for key, value in paced(tree.source, items))
 
 
 def paced(source: PageSource, items: Iterable[_T]) -> Iterator[_T]:
     """Yield the items, and let other requests run now and then."""
     rest = iter(items)
-    while batch := list(islice(rest, _BATCH_ELEMENTS)):
-        yield from batch
+    return rest if isinstance(items, Sized) and len(items) <= _BATCH_ELEMENTS else _paced(source, rest)
+
+
+def paced_arguments(buffer: TxnBuffer, words: Sequence[_T]) -> Iterable[_T]:
+    """Like `paced`, for a handler that has not opened a collection yet."""
+    return words if len(words) <= _BATCH_ELEMENTS else _paced(buffer.new_collection("list").source, iter(words))
+
+
+def _paced(source: PageSource, rest: Iterator[_T]) -> Iterator[_T]:
+    for first in rest:
+        yield first
+        yield from islice(rest, _BATCH_ELEMENTS - 1)
         source.checkpoint()
 
 
@@ -143,19 +176,41 @@ def in_order(source: PageSource, items: Iterable[Any]) -> Iterator[Any]:
     rest, runs = paced(source, items), []
     while run := sorted(islice(rest, _SORT_RUN_ELEMENTS)):
         runs.append(run)
-    return paced(source, merge(*runs))
+    return paced(source, runs[0] if len(runs) == 1 else merge(*runs))
 
 
-def common_keys(trees: Sequence[Tree], *, in_others: bool = True) -> Iterator[bytes]:
-    """Yield in order the keys of the first tree that are in all other trees, or else those that are in none of them."""
-    first, *others = trees
+def by_length(trees: Iterable[Tree]) -> list[Tree]:
+    """Return the different trees, beginning with the shortest."""
+    return sorted(dict.fromkeys(trees), key=_LENGTH)
+
+
+def common_keys(trees: Iterable[Tree]) -> Iterator[bytes]:
+    """Yield in order the keys that are in all trees."""
+    first, *others = by_length(trees)
     for chunk, _ in first.chunks(0, len(first)):
         keys = chunk
-        for other in others:
-            keys = [key for key in other.prefetched(keys) if (other.get(key) is not None) is in_others]
+        for other in paced(first.source, others):
+            if not (keys := [key for key in other.prefetched(keys) if other.get(key) is not None]):
+                break
         yield from keys
+
+
+def difference(trees: Sequence[Tree]) -> dict[bytes, bytes]:
+    """Return in order the items of the first tree whose keys are in no other. No tree costs more than its length."""
+    first, *others = trees
+    if first in others:
+        return {}
+    check_inputs([first])
+    items = dict(first.items())
+    for other in paced(first.source, dict.fromkeys(others)):
+        if other.root.count < len(items) and other.root.size_bytes <= first.root.size_bytes:
+            for key, _ in other.items():
+                items.pop(key, None)
+        else:
+            items = {key: items[key] for key in other.prefetched([*items]) if other.get(key) is None}
+    return items
 
 
 def check_inputs(trees: Sequence[Tree]) -> None:
     """Refuse to compute a result that may hold all elements of these trees, if they are too many."""
-    check_work(sum(map(len, trees)), sum(tree.root.size_bytes for tree in trees))
+    check_work(sum(map(_LENGTH, trees)), sum(map(SIZE_BYTES, trees)))

@@ -64,9 +64,16 @@ class SortedSet:
         return ((key[_SCORE_BYTES:], decode_score(key)) for key, _ in self.order.items(start, stop, reverse))
 
     def update(self, scores: dict[bytes, float]) -> None:
+        if len(scores) == 1:
+            ((member, score),) = scores.items()
+            if (old := self.members.put(member, new := encode_score(score))) is not None:
+                self.order.delete(old + member)
+            self.order.put(new + member)
+            return
         source = self.order.source
         encoded = {member: encode_score(score) for member, score in paced(source, scores.items())}
-        delete_keys(self.order, [old + member for member, old in put_items(self.members, encoded).items()])
+        replaced = put_items(self.members, encoded)
+        delete_keys(self.order, [old + member for member, old in paced(source, replaced.items())])
         put_items(self.order, {score + member: b"" for member, score in paced(source, encoded.items())})
 
     def delete(self, members: list[bytes]) -> int:
@@ -78,9 +85,10 @@ class SortedSet:
         """Remove a range of ranks. Its members are scattered over their tree, so the cost depends on the smaller of the
         removed and the remaining part. Raises CommandError if that is too large.
         """
-        if 2 * (stop - start) <= len(self):
-            if stop - start > 1:
-                check_work(stop - start, self.order.size_between(start, stop))
+        if stop - start == 1:
+            self.members.delete(self.order.pop(start)[0][_SCORE_BYTES:])
+        elif 2 * (stop - start) <= len(self):
+            check_work(stop - start, self.order.size_between(start, stop))
             members = (key[_SCORE_BYTES:] for key, _ in self.order.items(start, stop))
             delete_keys(self.members, list(in_order(self.order.source, members)))
             self.order.remove(start, stop)

@@ -23,17 +23,17 @@ from msgpack import packb, unpackb
 from vaultdb import limits
 from vaultdb.api.resp.arguments import shown
 from vaultdb.api.resp.datatypes.access import (
-    check_elements,
+    ELEMENT_TOO_LARGE,
     check_work,
     delete_keys,
     end_range,
     open_collection,
     read_items,
 )
-from vaultdb.api.resp.replies import CommandError, Reply
+from vaultdb.api.resp.replies import CommandError, LimitExceeded, Reply, ReplyLimit
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
-from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.commands import INTEGER_MAX, end_of_prefix
 
 SEQUENCES = 1 << 64
 ID_MAX = SEQUENCES * SEQUENCES - 1
@@ -92,7 +92,9 @@ def _prefix_range(tree: Tree, prefix: bytes) -> tuple[int, int]:
 
 def _prefix(name: bytes) -> bytes:
     if len(name) > limits.KEY_BYTES_MAX:
-        raise CommandError(f"ERR the name of a group or consumer exceeds the limit of {limits.KEY_BYTES_MAX} bytes")
+        raise LimitExceeded(
+            f"ERR the name of a group or consumer exceeds the limit of {limits.KEY_BYTES_MAX} bytes; use a shorter name"
+        )
     return len(name).to_bytes(2) + name
 
 
@@ -112,6 +114,10 @@ class Stream:
         self._collection.meta = _META.pack(id_key(self.last_id), id_key(self.max_deleted_id), self.entries_added)
         self._buffer.put_collection(self.key, self._collection)
 
+    @property
+    def unstored_bytes(self) -> int:
+        return self._collection.unstored_bytes
+
     def id_at(self, rank: int) -> int:
         return _id_of(self.entries.at(rank)[0])
 
@@ -120,9 +126,9 @@ class Stream:
         return self.id_at(0) if self.entries else 0
 
     def add(self, entry_id: int, fields: list[bytes]) -> None:
-        value = packb(fields)
-        check_elements([value])
-        self.entries.put(id_key(entry_id), value)
+        if sum(map(len, fields)) + fields.count(b"") > limits.VALUE_BYTES_MAX:  # An empty field takes space too.
+            raise LimitExceeded(ELEMENT_TOO_LARGE)
+        self.entries.put(id_key(entry_id), packb(fields))
         self.last_id = entry_id
         self.entries_added += 1
 
@@ -132,10 +138,14 @@ class Stream:
 
     def read(self, first: int = 0, last: int = ID_MAX, count: int = 0, reverse: bool = False) -> list[Reply]:
         """Return the entries from `first` to `last` as a reply. A `count` of 0 means all of them."""
+        return [*map(ReplyLimit().check, self.entries_from(first, last, count, reverse))]
+
+    def entries_from(self, first: int, last: int = ID_MAX, count: int = 0, reverse: bool = False) -> Iterator[Reply]:
+        """Like `read`, but decode one entry at a time. The caller must limit their total size."""
         start, stop = _id_range(self.entries, b"", first, min(last, self.last_id))
         low, high = end_range(stop - start, count or stop, reverse)
         items = read_items(self.entries, start + low, start + high, reverse)
-        return [[format_id(int.from_bytes(key)), unpackb(value)] for key, value in items]
+        return ([format_id(int.from_bytes(key)), unpackb(value)] for key, value in items)
 
     def group(self, name: bytes) -> Group | None:
         value = self.groups.get(name)
@@ -198,8 +208,12 @@ class Group:
 
     def consumers(self) -> list[tuple[bytes, int]]:
         """Return the name of each consumer, and the time at which it was last seen."""
-        items = read_items(self.stream.consumers, *_prefix_range(self.stream.consumers, self._prefix))
-        return [(key[len(self._prefix) :], unpackb(value)) for key, value in items]
+        items, limit = self.stream.consumers.items(*_prefix_range(self.stream.consumers, self._prefix)), ReplyLimit()
+        return [(limit.check(key[len(self._prefix) :]), unpackb(value)) for key, value in items]
+
+    def count_consumers(self) -> int:
+        start, stop = _prefix_range(self.stream.consumers, self._prefix)
+        return stop - start
 
     def has_consumer(self, name: bytes) -> bool:
         return self.stream.consumers.get(self._prefix + name) is not None
@@ -212,7 +226,7 @@ class Group:
     def delete_consumer(self, name: bytes) -> int:
         """Delete a consumer with its pending entries, and return their number."""
         tree, start, stop = self._pending_range(name)
-        check_work(stop - start)
+        check_work(stop - start, (stop - start) * (len(self._prefix) + _ID_BYTES))
         delete_keys(self.stream.pending, [self._prefix + key[-_ID_BYTES:] for key, _ in tree.items(start, stop)])
         tree.remove(start, stop)
         self.stream.consumers.delete(self._prefix + name)
@@ -241,8 +255,8 @@ class Group:
 
     def deliver(self, entry_id: int, delivery: Delivery) -> None:
         """Make an entry pending, and take it from any other consumer."""
-        key = id_key(entry_id)
-        self._disown(key, self.stream.pending.put(self._prefix + key, packb(delivery)))
+        key, value = id_key(entry_id), packb([*delivery[:2], min(delivery.attempts, INTEGER_MAX)])
+        self._disown(key, self.stream.pending.put(self._prefix + key, value))
         self.stream.owned.put(self._prefix + _prefix(delivery.consumer) + key)
 
     def acknowledge(self, entry_id: int) -> bool:

@@ -11,7 +11,7 @@ from itertools import count
 from typing import NoReturn, cast
 
 from vaultdb import limits
-from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.replies import LimitExceeded
 from vaultdb.btree.collection import Collection
 from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.btree.pages import Page, decode_page, encode_page
@@ -25,7 +25,7 @@ CHANGE_TOO_LARGE = (
 )
 _SHORT_STEPS = 24
 """Work of up to this many checkpoints is a small request, which is never interrupted."""
-_FETCH_PAGES = 32
+_FETCH_PAGES, _STEP_PAGES = 32, 16
 _DECODED_PAGE_BYTES, _DECODED_ELEMENT_BYTES = 500, 100
 """Estimates of the memory that Python objects add to a page, and to each of its elements."""
 
@@ -99,10 +99,17 @@ class PageLoader:
         return cast("list[Page]", pages)
 
 
+def check_change(size_bytes: int) -> None:
+    """Raise LimitExceeded if changed pages of this size are too many for one commit."""
+    if size_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
+        raise LimitExceeded(CHANGE_TOO_LARGE)
+
+
 class _Source:
     """The PageSource of one collection. Until a copy is stored, it reads the pages of its `origin`."""
 
     __slots__ = ("checkpoint", "id", "is_new", "loader", "origin")
+    check_change = staticmethod(check_change)
 
     def __init__(self, loader: PageLoader, stored_id: bytes = b"", origin: bytes = b"") -> None:
         self.loader, self.checkpoint = loader, loader.checkpoint
@@ -127,10 +134,15 @@ def is_new(collection: Collection) -> bool:
     return cast(_Source, collection.source).is_new
 
 
+def changed_bytes(collection: Collection) -> int:
+    """Return the size of the pages that a commit of the collection would write, without encoding them."""
+    source = cast(_Source, collection.source)
+    return collection.unstored_bytes if source.origin == source.id else collection.size_bytes
+
+
 def copy_collection(original: Collection) -> Collection:
-    """Return a collection with the same elements and a new id. Raises CommandError if it is too large."""
-    if original.size_bytes > limits.COLLECTION_CHANGE_BYTES_MAX:
-        raise CommandError(CHANGE_TOO_LARGE)
+    """Return a collection with the same elements and a new id. Raises LimitExceeded if it is too large."""
+    check_change(original.size_bytes)
     old = cast(_Source, original.source)
     source = _Source(old.loader, origin=old.origin)
     return Collection(original.kind, source, original.meta, [Tree(tree.root, source) for tree in original.trees])
@@ -146,11 +158,13 @@ def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.
         CACHE.add(source.id + name, page, len(stored))
         flat += name, stored
     if source.origin != source.id:
-        referenced = {name for stored in (top, *flat[1::2]) for name in unpack_page(stored)[0]}
+        referenced = set(unpack_page(top)[0]).union(*[page.values for _, _, page in written if page.height])
         flat += _subtrees(source, sorted(referenced.difference(flat[::2])))
         stamp, freed, detached = b"", [], []
-    for name in freed:
+    for number, name in enumerate(freed, 1):
         CACHE.discard(source.id + name)
+        if not number % _STEP_PAGES:
+            source.checkpoint()
     operation = commands.PagesOp(commands.PAGES, key, source.id, stamp, flat, b"".join(freed), b"".join(detached))
     return source.id + top, operation if flat or freed or detached else None
 
@@ -158,6 +172,7 @@ def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.
 def _subtrees(source: _Source, names: list[bytes]) -> Iterator[bytes]:
     """Yield the name and then the stored form of each of these pages, and of all pages below them."""
     for page in source.load(names):
+        source.checkpoint()
         yield from (page.name, encode_page(page))
         if page.height:
             yield from _subtrees(source, page.values)
