@@ -69,6 +69,7 @@ def test_the_service_answers_requests_for_ranges_and_history() -> None:
         (plan,) = service.open.call_args.args
         assert (reply.status_code, reply.json, type(plan), plan.spec.range.start) == (404, {"a": 1}, kind, b"a")
         assert {name for name, value in plan._asdict().items() if value} == {"spec", option}
+    assert {client.get(f"/keys?{query}").status_code for query in ("match=a*", "type=set", "backlog=true")} == {400}
     service.open.return_value = BlockingStream([], iter([b"a", b"b"]), service.close)
     with client.get("/watch") as reply:
         assert reply.data == b"ab"

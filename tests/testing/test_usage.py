@@ -52,6 +52,20 @@ def test_a_small_range_is_exact(client: Client[str]) -> None:
     assert (client.usage("none").keys, client.usage("none").entries) == (0, [])
 
 
+def test_a_folder_ends_at_the_first_of_several_separators(client: Client[str]) -> None:
+    client.put_many(dict.fromkeys(["a/b:1", "a/c", "u:1/x", "u:2", "u.3", "é→1"], ""))
+    entries = get(client, separators="/:→", order="name")["entries"]
+    assert [(one["name"], one["folder"], one["keys"]) for one in entries] == [
+        ("a/", True, 2),
+        ("u.3", False, 1),
+        ("u:", True, 2),
+        ("é→", True, 1),
+    ]
+    for query in {"separators": ""}, {"separators": ":", "separator": ":"}:
+        with pytest.raises(BadRequest, match="separator"):
+            get(client, **query)
+
+
 def test_a_large_range_is_estimated_with_bounded_work(large: Client[str], monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[int] = []
     take = DatabaseView.take

@@ -33,6 +33,7 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import Digest, Fields, ReadResult, WriteResult
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.model.watches import WatchSpec
+from vaultdb.errors import BadRequest
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
 
@@ -172,6 +173,12 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
         elif endpoint.startswith("tokens."):
             operation = _TOKEN_OPERATIONS.get(view.__name__, view.__name__.replace("_", " "))
             views[endpoint] = wraps(view)(partial(_tokens, operation))
+
+    @app.before_request
+    def refuse_searches() -> None:
+        """A service builds the pages of a scan itself, so it would ignore a filter."""
+        if request.endpoint == "ranges.scan" and (given := request.args.keys() & {"match", "type", "backlog"}):
+            raise BadRequest(f"{min(given)}= is not supported by this application; send the request to a node")
 
     @app.after_request
     def add_request_id(response: flask.Response) -> flask.Response:

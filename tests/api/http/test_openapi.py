@@ -249,7 +249,11 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     with closing(Wire(ask.cluster.ports(0)["native"])) as wire:
         lines = ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "EXPIRE s 9000"]
         wire.ask_all([("AUTH", ask.token), *map(str.split, lines)])
-    assert ask("GET /elements?key=s")["groups"]
+        wire.ask("RPUSH", "queue", "job")
+    assert ask("GET /elements?key=s&group=g&reverse=true&id=2")["group"]["pending"]
+    assert all(ask("GET /keys?backlog=true").values())
+    assert ask("GET /keys?match=s*&type=stream")["scanned"]
+    ask("GET /usage?separators=/:")
     assert any("pending" in line for line in ask("GET /keys?elements=true", None, {"Accept": "application/x-ndjson"}))
     ask("GET /disk")
     ask("DELETE /keys?prefix=t")

@@ -7,6 +7,7 @@ skips the rest of the range. What was skipped is estimated from the sample of ke
 
 from __future__ import annotations
 
+import re
 from collections import Counter, deque
 from collections.abc import Generator
 from typing import Any
@@ -41,6 +42,9 @@ class _Tally:
 
     def __init__(self, engine: Engine, query: ipc.Usage) -> None:
         self.query = query
+        self._separators = tuple(query.separator.split(b"\xff"))
+        """A query may have several separators. The byte between them does not occur in UTF-8."""
+        self._find_separator = re.compile(b"|".join(map(re.escape, self._separators))).search
         self.view = engine.view()
         self._key_count = engine.key_count
         self._is_sampled, self._weight = self._key_count.is_complete, self._key_count.weight
@@ -77,11 +81,11 @@ class _Tally:
         return (yield from self._result(counted))
 
     def _name_of(self, key: bytes) -> bytes:
-        at = key.find(self.query.separator, len(self.query.prefix))
-        return key if at < 0 else key[: at + len(self.query.separator)]
+        found = self._find_separator(key, len(self.query.prefix))
+        return key if found is None else key[: found.end()]
 
     def _is_folder(self, name: bytes) -> bool:
-        return name.endswith(self.query.separator, len(self.query.prefix))
+        return name.endswith(self._separators, len(self.query.prefix))
 
     def _add(self, name: bytes, keys: int, size_bytes: int) -> None:
         self._keys[name] = self._keys.get(name, 0) + keys

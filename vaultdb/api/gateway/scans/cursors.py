@@ -63,7 +63,7 @@ class CursorCodec:
         raw = from_base64(text)
         checksum, covered = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
         if len(covered) <= _DIGEST_BYTES or checksum != _checksum(covered):
-            raise _invalid_cursor()
+            raise invalid_cursor()
         digest, content = covered[:_DIGEST_BYTES], covered[_DIGEST_BYTES:]
         if digest == _digest(content):
             return _parse_historical(content)
@@ -82,11 +82,11 @@ def to_base64(content: bytes) -> str:
 def from_base64(text: str) -> bytes:
     """Decode the result of `to_base64`. Raises BadRequest."""
     if len(text) > _CURSOR_CHARACTERS_MAX:
-        raise _invalid_cursor()
+        raise invalid_cursor()
     try:
         return base64.b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except ValueError as error:
-        raise _invalid_cursor() from error
+        raise invalid_cursor() from error
 
 
 def _parse_historical(content: bytes) -> ScanCursor:
@@ -98,7 +98,7 @@ def _parse_historical(content: bytes) -> ScanCursor:
             0 <= revision <= REVISION_MAX and end <= limits.KEYS_END and flags in (0, ipc.KEYS_ONLY) and level in LEVELS
         ):
             return ScanCursor(0, index, revision, start, end, flags, 0, level)
-    raise _invalid_cursor()
+    raise invalid_cursor()
 
 
 def _digest(content: bytes, secret: bytes = b"") -> bytes:
@@ -109,5 +109,5 @@ def _checksum(covered: bytes) -> bytes:
     return hashlib.blake2b(covered, digest_size=_CHECKSUM_BYTES).digest()
 
 
-def _invalid_cursor() -> BadRequest:
+def invalid_cursor() -> BadRequest:
     return BadRequest("the cursor is not valid; send the cursor from the previous page unchanged")

@@ -138,12 +138,15 @@ class Scanner:
             return (await self.views.first_page(spec.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
-        """Yield all keys of a range in batches of (key, value, revision) tuples, read from one consistent snapshot."""
+        """Yield all keys of a range in batches of (key, value, revision) tuples, read from one consistent snapshot.
+        `spec.limit` is the number of keys to fetch at a time.
+        """
         with self._stream_slot():
             scan = self._begin(spec)
             try:
                 while scan.more and not self.stopping:
-                    async for part in loop_slices.steps("scan", await scan.next(FETCH_KEYS, self.deadline_ns)):
+                    rows = await scan.next(spec.limit or FETCH_KEYS, self.deadline_ns)
+                    async for part in loop_slices.steps("scan", rows):
                         yield part
             finally:
                 scan.close()

@@ -95,6 +95,9 @@ async def set_log_level(body: NewLogLevel) -> Annotated[Fields, admin_replies.Lo
 class UsageQuery(LevelQuery):
     prefix: Prefix = Field(b"", description="Count only the keys with this prefix.")
     separator: Prefix = Field(b"/", description="The text that separates the segments of keys. The default is `/`.")
+    separators: Prefix | None = Field(
+        None, description="Instead of `separator`, characters of which any one ends a segment, such as `/:`."
+    )
     order: Literal["size", "name"] = Field("size", description="List the largest entries, or all entries by name.")
     start: Prefix = Field(b"", description="The first key to include.")
     limit: Annotated[int, between(1, 1_000)] = Field(100, description="The maximum number of entries, 100 by default.")
@@ -104,11 +107,15 @@ class UsageQuery(LevelQuery):
 @requires(KEYS)
 async def usage(query: UsageQuery) -> Annotated[Fields, admin_replies.Usage]:
     """Report key counts and sizes, grouped by path segment."""
-    if not query.separator:
+    separator = query.separator
+    if query.separators is not None:
+        query.refuse("separator", because="cannot be combined with separators=")
+        separator = b"\xff".join(map(str.encode, query.separators.decode()))  # see storage/reads/usage.py
+    if not separator:
         raise BadRequest("the separator must not be empty; use the one in your keys, such as '/' or ':'")
     if query.start and not query.start.startswith(query.prefix):
         raise BadRequest(f"the start key {shown(query.start)} does not begin with the prefix {shown(query.prefix)}")
-    spec = UsageSpec(query.prefix, query.start, query.separator, query.order == "name", query.limit, query.level)
+    spec = UsageSpec(query.prefix, query.start, separator, query.order == "name", query.limit, query.level)
     return await current_node.usage(spec)
 
 

@@ -1,8 +1,9 @@
 """Scans, watches and deletions of ranges of keys."""
 
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Literal
 
+import msgspec
 from flask import Blueprint, g
 from pydantic import Field
 
@@ -11,7 +12,8 @@ from vaultdb.api.http.access import KEYS, commit, current_node, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import STATE, WatchHeaders, WriteHeaders
 from vaultdb.api.http.models.queries import Flag, Key, LevelQuery, RangeQuery, Revision, Time, between
-from vaultdb.api.http.operations import exports
+from vaultdb.api.http.operations import backlog, exports
+from vaultdb.api.http.operations.searches import Search
 from vaultdb.api.http.protocol import json_rows, ndjson, responses, sse
 from vaultdb.api.http.protocol.checks import JSON_TYPE, weights
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -39,6 +41,13 @@ class ScanQuery(LevelQuery, RangeQuery):
     keys_only: Flag = Field(False, description="Omit the values.")
     reverse: Flag = Field(False, description="Return the keys in descending order.")
     count: Flag = Field(False, description="Return only the number of keys.")
+    match: Key | None = Field(
+        None, description="Return only the keys that match this glob pattern. `limit` then counts the keys examined."
+    )
+    type: Literal["string", "hash", "list", "set", "zset", "stream"] | None = Field(
+        None, description="Return only the keys of this Redis type. `limit` then counts the keys examined."
+    )
+    backlog: Flag = Field(False, description="Return only the longest lists, and the groups with the most lag.")
     revision_at_least: Revision = Field(0, description="Skip keys that were last written before this revision.")
     at_revision: Revision | None = Field(None, description="Read the range as it was at this revision.")
     at: Time | None = Field(None, description="Read the range as it was at this time, such as `2026-12-20T10:32:00Z`.")
@@ -50,12 +59,16 @@ class ScanQuery(LevelQuery, RangeQuery):
             others = self.model_fields_set - {"cursor", "limit", "final"}
             self.refuse(*others, because="cannot be combined with cursor=, which keeps the options of the first page")
             return ScanSpec(limit=self.limit, cursor=self.cursor, is_final=self.final)
+        if self.backlog:
+            others = self.model_fields_set - {"backlog", *LevelQuery.model_fields, *RangeQuery.model_fields}
+            self.refuse(*others, because="cannot be combined with backlog=true")
         if self.elements:
             self.refuse("limit", "count", "keys_only", "at_revision", "at", because="cannot be combined with elements=")
         elif self.ttls:
             raise BadRequest("ttls=true requires elements=true")
         if self.count:
             self.refuse("limit", "keys_only", "reverse", "final", because="cannot be combined with count=true")
+            self.refuse("match", "type", because="cannot be combined with count=true")
         revision, time_ms = self.moment("at_revision", "at")
         if (revision, time_ms) != (ipc.NOW, None):
             self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with at_revision= or at=")
@@ -71,6 +84,11 @@ class ScanQuery(LevelQuery, RangeQuery):
             is_final=self.final,
         )
 
+    def search(self) -> Search | None:
+        if self.cursor is not None:
+            return Search.of_cursor(self.cursor)
+        return Search(self.match or b"", self.type or "", self.keys_only) if self.match or self.type else None
+
 
 @blueprint.get("/keys")
 @requires(KEYS)
@@ -78,17 +96,26 @@ async def scan(
     query: ScanQuery,
 ) -> Annotated[
     HttpResponse | StreamResponse,
-    Reply(replies.Page | replies.KeyCount, headers=STATE, media_type=ndjson.MEDIA_TYPE, item=replies.ScanLine),
+    Reply(
+        replies.Page | replies.KeyCount | replies.Backlog,
+        headers=STATE,
+        media_type=ndjson.MEDIA_TYPE,
+        item=replies.ScanLine,
+    ),
 ]:
     """Scan a range, in pages or as a stream."""
     cancel_on_disconnect()
-    spec = query.spec()
+    spec, search = query.spec(), query.search()
+    if query.backlog:
+        return responses.page(JSON_TYPE, msgspec.json.encode(await backlog.report(current_node, spec)))
     if query.count:
         reply, index = await current_node.scans.count(spec)
         headers = responses.state_headers(reply.revision, reply.applied_index, spec.level.name, index.age_ms)
         return responses.page(JSON_TYPE, b'{"revision": %d, "count": %d}' % (reply.revision, reply.keys), headers)
     stream_weight, page_weight = weights(g.caller.headers.get(b"accept", b""), ndjson.MEDIA_TYPE.encode(), JSON_TYPE)
     if 0 < stream_weight >= page_weight:
+        if search is not None:
+            raise BadRequest(f'match= and type= work only with pages; remove the header "Accept: {ndjson.MEDIA_TYPE}"')
         if query.elements:
             spec = spec._replace(expand=partial(exports.with_parts, await current_node.log_time_ms(), query.ttls))
         stream = await current_node.scans.stream(spec, ndjson.Encoder())
@@ -101,8 +128,14 @@ async def scan(
             f'the parameter "limit" must be a number from 1 to {PAGE_KEYS_MAX};'
             f' to stream more keys, send the header "Accept: {ndjson.MEDIA_TYPE}"'
         )
-    state, cursor, rows = await current_node.scans.page(spec, json_rows.rows)
-    page = f'{{"revision":{state.revision},"keys":[{",".join(rows)}],{ndjson.continuation(cursor)}}}\n'
+    if search is None:
+        state, cursor, rows = await current_node.scans.page(spec, json_rows.rows)
+        end = ndjson.continuation(cursor)
+    else:
+        state, cursor, examined = await current_node.scans.page(search.scan(spec), search.encode)
+        rows = [*filter(None, examined)]
+        end = search.progress(len(examined)) + ndjson.continuation(search.cursor(cursor))
+    page = f'{{"revision":{state.revision},"keys":[{",".join(rows)}],{end}}}\n'
     return responses.page(JSON_TYPE, page.encode(), responses.state_headers(*state))
 
 

@@ -14,6 +14,7 @@ from vaultdb.api.model.admin_replies import AtRevision, Base64, doc, example
 
 Amount = Annotated[int | str, doc("An integer, or an exact decimal number in a string.")]
 Outcome = Annotated[Literal["rejected", "unknown"], doc("With `unknown`, a write may have taken effect.")]
+Binary = Annotated[str | dict[str, str], doc('Text, or `{"base64": …}` for binary data.')]
 Value = Annotated[dict[str, str], Field(min_length=1, max_length=1, examples=[{"price": "100.5"}])]
 
 
@@ -163,6 +164,9 @@ class Row(_Key, _Value, AtRevision): ...
 @example(revision=4711, keys=[{"key": "price", "value": "100.5", "revision": 4700}], more=False, cursor=None)
 class Page(AtRevision, _NextPage):
     keys: list[Row]
+    scanned: NotRequired[Annotated[int, doc("With `match` or `type`, the number of keys that were examined.")]]
+    last_key: NotRequired[Annotated[str, doc("With `match` or `type`, the last key that was examined.")]]
+    last_key_base64: NotRequired[Base64]
 
 
 class KeyCount(AtRevision):
@@ -215,21 +219,58 @@ class KeyPart(_Key, total=False):
 
 
 class ConsumerGroup(TypedDict):
-    name: str | dict[str, str]
+    name: Binary
     consumers: int
     pending: int
     last_delivered_id: str
     lag: Annotated[int | None, doc("The number of undelivered entries, or null if deletions have made it unknown.")]
+    undelivered: Annotated[int, doc("The number of undelivered entries that are still in the stream.")]
 
 
-@example(revision=4711, type="list", length=2, elements=["a", "b"], next=None)
+class Consumer(TypedDict):
+    name: Binary
+    pending: int
+    idle_ms: Annotated[int, doc("The time since its last read or claim.")]
+
+
+class PendingEntry(TypedDict):
+    id: str
+    consumer: Binary
+    age_ms: Annotated[int, doc("The time since the timestamp in its id.")]
+    idle_ms: Annotated[int, doc("The time since its last delivery.")]
+    deliveries: int
+
+
+class GroupDetails(TypedDict):
+    consumers: Annotated[list[Consumer], doc("Up to 100 consumers, those with the most pending entries first.")]
+    pending: Annotated[list[PendingEntry], doc("Up to `limit` pending entries, the oldest first.")]
+
+
+class ListBacklog(TypedDict):
+    key: Binary
+    length: int
+
+
+class GroupBacklog(ConsumerGroup):
+    key: Binary
+
+
+class Backlog(TypedDict):
+    lists: Annotated[list[ListBacklog], doc("The longest lists.")]
+    groups: Annotated[list[GroupBacklog], doc("The groups with the most undelivered entries, then the most pending.")]
+    complete: Annotated[bool, doc("False if the range is so large that some of its keys were skipped.")]
+
+
+@example(revision=4711, type="list", length=2, offset=0, elements=["a", "b"], next=None)
 class Elements(TypedDict):
     revision: Annotated[int, doc("The key's revision. Pages with the same revision are consistent with each other.")]
     type: Literal["list", "set", "zset", "hash", "stream"]
     length: int
+    offset: Annotated[int, doc("The position of the first element that is returned.")]
     elements: Annotated[list[Any], doc('Strings or arrays, depending on the type. Binary data is `{"base64": …}`.')]
     next: Annotated[int | None, doc("Send it as `offset` for the next page.")]
     groups: NotRequired[list[ConsumerGroup]]
+    group: NotRequired[GroupDetails]
 
 
 ScanLine = TypeAliasType("ScanLine", AtRevision | Row | KeyPart | ScanEnd | ScanFailure)
