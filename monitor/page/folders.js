@@ -1,16 +1,16 @@
 // The folders under the key browser's prefix, the largest first, with the number and the size of their keys.
-// The separator is "/", or ":" if there is no slash.
+// A folder ends at the next "/" or ":".
 
+import { databaseOf, nameIn } from "./databases.js";
 import { h, text } from "./dom.js";
 import { bytes, integer } from "./format.js";
 import { addressOf, readJson } from "./key_requests.js";
-import { plain } from "./plain_text.js";
 import { bar, panel, Table } from "./table.js";
 
 const [FEW, ENTRIES_MAX] = [8, 500];
 const QUALIFIERS = { exact: "", estimate: "about\u00a0", at_least: "at least\u00a0" };
 
-const keysOf = (usage) => QUALIFIERS[usage.accuracy] + integer(usage.keys);
+export const keysOf = (usage) => QUALIFIERS[usage.accuracy] + integer(usage.keys);
 const sizeOf = (usage) => QUALIFIERS[usage.accuracy] + bytes(usage.bytes);
 
 export class Folders {
@@ -20,7 +20,7 @@ export class Folders {
   #total = h("span", { class: "note" });
   #all = h("button", { type: "button", class: "as-link" });
   #table = new Table("Folders", [
-    ["Folder", ({ name }) => h("a", { href: addressOf({ prefix: name }) }, plain(name)), "name"],
+    ["Folder", ({ name }) => h("a", { href: addressOf({ prefix: name }) }, nameIn(databaseOf(this.#usage.prefix), name)), "name"],
     ["Share", (entry) => bar(entry.bytes, this.#usage.bytes), "share"],
     ["Keys", keysOf, "number"],
     ["Size", sizeOf, "number"],
@@ -41,17 +41,15 @@ export class Folders {
     this.root.hidden = true;
   }
 
-  /** Show the folders under `prefix`. They end with a slash or, if there are no such folders, with a colon. */
   async load(prefix) {
     const asked = (this.#asked += 1);
-    const measure = (separator) => readJson("/api/key/usage", { prefix, separator, limit: ENTRIES_MAX });
+    const measure = (split) => readJson("/api/key/usage", { prefix, ...split, limit: ENTRIES_MAX });
     let usage = null;
     try {
-      usage = await measure("/");
-      const { entries } = usage;
-      if (!entries.some((entry) => entry.folder) && entries.some((entry) => entry.name?.includes(":", prefix.length))) usage = await measure(":");
+      // Nodes of earlier releases split only at one separator.
+      usage = await measure({ separators: "/:" }).catch((refusal) => (refusal.status === 400 ? measure({}) : Promise.reject(refusal)));
     } catch (refusal) {
-      if (refusal.status === undefined) throw refusal; // the list of keys shows why reads fail; earlier releases have no folders
+      if (refusal.status === undefined) throw refusal; // the list of keys shows why reads fail
     }
     if (asked !== this.#asked) return;
     this.#usage = usage;

@@ -1,7 +1,7 @@
 // The panel for one key: its live value, revision, expiry and history, a download, and editing if the monitor allows it.
 // A change only succeeds if the key still has the revision that is shown, so updates pause while the user makes one.
 
-import { CollectionView, summaryOf, typeName } from "./collection_view.js";
+import { CollectionView, smallHashOf, summaryOf, typeName } from "./collection_view.js";
 import { h, text } from "./dom.js";
 import { bytes as size, duration, integer } from "./format.js";
 import { KeyHistory } from "./key_history.js";
@@ -27,6 +27,7 @@ export class KeyPanel {
   #before = h("div");
   #facts = Object.fromEntries(["Type", "Length", "Revision", "Size", "Expires"].map((term) => [term, h("dd", { "data-fact": term })]));
   #value = new ValueView();
+  #stored = h("details", { class: "key-stored" }, h("summary", {}, "Stored value")); // holds #value for a small hash
   #collection;
   #download = button("Download");
   #edit = button("Edit …");
@@ -43,13 +44,13 @@ export class KeyPanel {
   constructor({ place, row, title, onChange }) {
     [this.#place, this.#row, this.#onChange] = [place, row, onChange];
     this.#head = h("h2", { class: "key-name", tabindex: "-1" }, title);
-    this.#collection = new CollectionView(place.key);
+    this.#collection = new CollectionView(place.key, place.group || null);
     this.#history = new KeyHistory(place);
     const [download, cancel] = [this.#download, button("Cancel")];
     this.#form = h("form", { class: "key-form", hidden: true }, h("label", { for: "key-value" }, "New value"), this.#field,
       h("div", { class: "key-tools" }, h("button", { type: "submit", class: "tool" }, "Save"), cancel, h("span", { class: "note" }, "Updates pause while you edit.")));
     const facts = Object.entries(this.#facts).map(([term, fact]) => h("div", {}, h("dt", {}, term), fact));
-    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#value.root, this.#collection.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#form);
+    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#collection.root, this.#stored, this.#value.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#form);
     this.#note.append(this.#writeFault, this.#readFault);
     this.root = h("div", {}, this.#head, this.#note, this.#before, this.#content, row ? "" : this.#history.root);
     download.addEventListener("click", () => save(this.#now.bytes, place.key));
@@ -127,14 +128,17 @@ export class KeyPanel {
       this.#form.hidden = true;
       return;
     }
-    const summary = summaryOf(textOf(now.bytes));
-    const hasElements = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
+    const words = textOf(now.bytes);
+    const summary = summaryOf(words) ?? smallHashOf(words);
+    const hasTable = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
+    const hasElements = hasTable && "bytes" in summary; // a small hash is also an ordinary value
     this.#remove.hidden = !now.mayWrite;
     text(this.#remove, hasElements ? "Delete the whole key …" : "Delete …");
     this.#edit.hidden = !now.mayWrite || hasElements;
     this.#value.root.hidden = this.#download.hidden = hasElements;
-    this.#collection.root.hidden = !hasElements;
-    if (hasElements) this.#collection.refresh(now.revision);
+    this.#collection.root.hidden = !hasTable;
+    this.#stored.hidden = !hasTable || hasElements;
+    if (hasTable) this.#collection.refresh(now.revision, summary.type);
     this.#showExpiry();
     if (!isNew) return;
     text(this.#facts.Revision, integer(now.revision));
@@ -143,7 +147,9 @@ export class KeyPanel {
     text(this.#facts.Type, summary ? typeName(summary) : "");
     text(this.#facts.Length, summary ? integer(summary.length) : "");
     this.#value.show(now.bytes);
-    this.#edit.disabled = textOf(now.bytes)?.includes("\r") ?? true; // a text field would change the line endings
+    const holder = this.#stored.hidden ? this.#content : this.#stored;
+    if (this.#value.root.parentElement !== holder) holder.insertBefore(this.#value.root, this.#stored.hidden ? this.#stored : null);
+    this.#edit.disabled = words?.includes("\r") ?? true; // a text field would change the line endings
     this.#edit.title = this.#edit.disabled ? "This value cannot be edited as text." : "";
   }
 

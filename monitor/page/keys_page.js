@@ -1,13 +1,17 @@
-// The key browser: the folders, tapes and keys under a prefix, and the selected key. Its whole state is in the URL:
+// The key browser: the backlog, folders, tapes and keys under a prefix, and the selected key. Its whole state is in the URL:
 // #/keys?prefix=P&from=FIRST&key=K&at=T. A key that is not UTF-8 cannot be put there as text, so `bytes` identifies it.
-// `at` is a revision or a time. Without it, the page follows the store.
+// `at` is a revision or a time. Without it, the page follows the store. `match` and `type` turn the list into a search,
+// and `group` selects a consumer group. `prefix` and `key` include the prefix of their Redis database, but `match` does not.
 
-import { previewOfKey } from "./collection_view.js";
+import { Backlog } from "./backlog.js";
+import { previewOfKey, typeName } from "./collection_view.js";
+import { databaseOf, DATABASES, nameIn } from "./databases.js";
 import { h, set, text } from "./dom.js";
 import { Folders } from "./folders.js";
 import { integer, utc } from "./format.js";
 import { KeyPanel } from "./key_panel.js";
 import { addressOf, askJson, explain, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
+import { escapePrefix, KeySearch, parsePattern } from "./key_search.js";
 import { nameOf, plain } from "./plain_text.js";
 import { repeat } from "./repeat.js";
 import { panel, show, Table } from "./table.js";
@@ -15,19 +19,27 @@ import { Tapes } from "./tapes.js";
 
 const ROWS = 50;
 const NO_KEYS = { keys: [], more: false, cursor: null };
-const [VALUES_MS, TAPES_MS, FOLDERS_MS] = [1000, 5000, 15000]; // how often each is read again
+const [VALUES_MS, QUEUES_MS, FOLDERS_MS] = [1000, 5000, 15000]; // how often each is read again
+const TYPES = ["string", "hash", "list", "set", "zset", "stream"];
+
+const option = (value, name) => h("option", { value }, name);
+const labelled = (name, field) => h("div", {}, h("label", { for: field.id }, name), field);
 
 export class KeysPage {
-  #place = null; // the parsed URL: {prefix, from, key, bytes, at}
+  #place = null; // the parsed URL: {prefix, match, type, from, key, bytes, group, at}
   #page = NO_KEYS;
-  #isPaused = false; // true if the list cannot be read again, because only a cursor leads to it or the token may not
+  #isPaused = false; // true if the list cannot be read again, because it is a search, only a cursor leads to it, or the token may not
   #done = ""; // a message that confirms the user's last action
   #asked = 0;
   #inFlight = 0; // a refresh does not start meanwhile, because it would supersede the user's request
   #panel = null;
+  #backlog = new Backlog();
   #folders = new Folders();
   #tapes = new Tapes();
-  #prefix = h("input", { type: "search", id: "keys-prefix", autocomplete: "off", spellcheck: "false", autocapitalize: "none" });
+  #keySearch = new KeySearch((page, isComplete) => this.#showKeys(page, isComplete ? "No keys found." : "No keys found so far."), (action) => this.#try(action));
+  #database = h("select", { id: "keys-database" }, option("", "0 (all keys)"), ...DATABASES.map(([number, prefix]) => option(prefix, number)));
+  #type = h("select", { id: "keys-type" }, option("", "any"), ...TYPES.map((type) => option(type, typeName({ type }))));
+  #prefix = h("input", { type: "search", id: "keys-prefix", placeholder: "user:*:name", autocomplete: "off", spellcheck: "false", autocapitalize: "none" });
   #time = h("input", { type: "datetime-local", id: "keys-time", step: "1" });
   #path = h("nav", { class: "keys-path", "aria-label": "Path" });
   #past = h("p", { class: "keys-notice", id: "keys-past", hidden: true });
@@ -37,27 +49,33 @@ export class KeysPage {
   #rights = h("ul", { class: "keys-rights" });
   #back = h("button", { type: "button", class: "tool" });
   #on = h("button", { type: "button", class: "tool" }, "Next →");
+  #turner = h("div", { class: "keys-turner" }, this.#back, this.#on);
   #chosen = h("section", { class: "panel keys-chosen", "aria-label": "Selected key", hidden: true });
   #table = new Table("Keys", [["Key", (row) => this.#link(row)], ["Value", previewOfKey], ["Revision", (row) => integer(row.revision), "number"]], "keys-table");
 
   constructor(root) {
     const search = h("form", { class: "keys-search", role: "search" },
-      h("label", { for: "keys-prefix" }, "Prefix", this.#prefix), h("label", { for: "keys-time" }, "As of (UTC)", this.#time), h("button", { type: "submit", class: "tool" }, "Search"));
+      labelled("Prefix or pattern", this.#prefix), labelled("Database", this.#database), labelled("Type", this.#type), labelled("As of (UTC)", this.#time),
+      h("button", { type: "submit", class: "tool" }, "Search"));
     const head = h("section", { class: "panel", "aria-label": "Search" }, h("div", { class: "page-head" }, h("h1", {}, "Keys"), this.#path), search, this.#past, this.#stale);
-    const list = panel("Keys and values", "keys-list", this.#state, this.#rights, this.#table.root, h("div", { class: "keys-turner" }, this.#back, this.#on));
+    const list = panel("Keys and values", "keys-list", this.#keySearch.root, this.#state, this.#rights, this.#table.root, this.#turner);
     list.firstChild.append(this.#revision);
-    root.replaceChildren(head, h("div", { class: "keys-column" }, this.#folders.root, this.#tapes.root, list), this.#chosen);
+    root.replaceChildren(head, h("div", { class: "keys-column" }, this.#backlog.root, this.#folders.root, this.#tapes.root, list), this.#chosen);
     search.addEventListener("submit", (event) => {
       event.preventDefault();
       this.#search();
     });
+    this.#type.addEventListener("change", () => this.#search());
+    this.#database.addEventListener("change", () => (location.hash = addressOf({ prefix: this.#database.value, at: this.#place.at })));
     this.#back.addEventListener("click", () => this.#try(() => this.#goBack()));
     this.#on.addEventListener("click", () => this.#try(() => this.#goOn()));
     reads.onChange = () => this.#showStale();
     const whileLive = (action) => async () => this.#place.at || this.#isPaused || action();
     repeat(root, VALUES_MS, whileLive(() => this.#inFlight || this.#try(() => this.#refresh())));
     repeat(root, VALUES_MS, async () => this.#panel?.refresh());
-    repeat(root, TAPES_MS, whileLive(() => this.#tapes.load(this.#place.prefix, this.#page.keys)));
+    repeat(root, QUEUES_MS, whileLive(() => this.#backlog.root.hidden || this.#backlog.load(this.#place.prefix)));
+    repeat(root, FOLDERS_MS, whileLive(() => this.#backlog.root.hidden && this.#backlog.load(this.#place.prefix)));
+    repeat(root, QUEUES_MS, whileLive(() => this.#tapes.load(this.#place.prefix, this.#page.keys)));
     repeat(root, FOLDERS_MS, whileLive(() => this.#folders.load(this.#place.prefix)));
   }
 
@@ -72,13 +90,16 @@ export class KeysPage {
   /** Show the state in the URL fragment `hash`. Return false if it belongs to another page. */
   turn(hash) {
     const [, query = ""] = hash.match(/^#\/keys(?:\?(.*))?$/) ?? [null, null];
-    if (query === null) return false;
+    if (query === null) {
+      this.#keySearch.stop();
+      return false;
+    }
     const named = new URLSearchParams(query);
     const before = this.#place;
-    this.#place = Object.fromEntries(["prefix", "from", "key", "bytes", "at"].map((name) => [name, named.get(name) ?? ""]));
+    this.#place = Object.fromEntries(["prefix", "match", "type", "from", "key", "bytes", "group", "at"].map((name) => [name, named.get(name) ?? ""]));
     const differs = (...names) => names.some((name) => before?.[name] !== this.#place[name]);
-    if (differs("prefix", "from", "at")) this.#load();
-    else if (differs("key", "bytes")) this.#showKey(true);
+    if (differs("prefix", "match", "type", "from", "at")) this.#load();
+    else if (differs("key", "bytes", "group")) this.#showKey(true);
     return true;
   }
 
@@ -91,10 +112,13 @@ export class KeysPage {
 
   #search() {
     const now = this.#place;
-    const prefix = this.#prefix.value;
+    const typed = parsePattern(this.#prefix.value);
+    const prefix = this.#database.value + typed.prefix;
+    const match = typed.match.slice(this.#database.value ? 0 : databaseOf(prefix).length);
     const at = this.#time.value ? new Date(`${this.#time.value}Z`).toISOString() : (isRevision(now.at) ? now.at : "");
-    if (prefix === now.prefix && at === now.at && !now.from) this.#load();
-    else location.hash = addressOf({ prefix, key: prefix === now.prefix && now.key, at });
+    const wanted = { prefix, match, type: this.#type.value, at };
+    if (!now.from && Object.entries(wanted).every(([name, value]) => value === now[name])) this.#load();
+    else location.hash = addressOf({ ...wanted, key: prefix === now.prefix && now.key });
   }
 
   #changed(isDeleted) {
@@ -108,21 +132,23 @@ export class KeysPage {
 
   async #load(done = "") {
     const place = this.#place;
-    const { prefix, from, at } = place;
+    const { prefix, match, type, from, at } = place;
+    const isSearch = Boolean(match || type);
     this.#done = done;
-    this.#isPaused = false;
+    this.#asked += 1;
+    this.#isPaused = this.#turner.hidden = isSearch;
     this.#showPlace();
-    this.#tapes.clear();
-    this.#folders.clear();
-    if (!at) this.#folders.load(prefix);
+    for (const part of [this.#keySearch, this.#backlog, this.#folders, this.#tapes]) part.clear();
+    if (!at && !isSearch) for (const part of [this.#backlog, this.#folders]) part.load(prefix);
     if (!place.bytes) this.#showKey(done !== "");
     this.#fill(NO_KEYS);
     set(this.#state, { "data-fault": null });
-    text(this.#state, "Searching …");
-    await this.#try(() => this.#fetch({ ...rangeOf(prefix, { start: from }), ...momentOf(at, "at_revision"), limit: ROWS }));
+    text(this.#state, isSearch ? "" : "Searching …");
+    if (isSearch) await this.#try(() => this.#keySearch.start({ prefix, match: match && databaseOf(prefix) + match, type, at }));
+    else await this.#try(() => this.#fetch({ ...rangeOf(prefix, { start: from }), ...momentOf(at, "at_revision"), limit: ROWS }));
     if (place !== this.#place) return;
     if (place.bytes) this.#showKey(false);
-    if (!at) this.#tapes.load(prefix, this.#page.keys);
+    if (!at && !isSearch) this.#tapes.load(prefix, this.#page.keys);
   }
 
   /** Read the listed keys again. A page that ends early makes the node keep a cursor, so the range ends where the list does. */
@@ -152,8 +178,8 @@ export class KeysPage {
       show(this.#state, isStartPage ? hint : explain(refusal));
       this.#showRights(read ?? []);
       this.#fill(NO_KEYS);
-      if (refusal.isOutage) for (const part of [this.#folders, this.#tapes]) part.clear();
-      this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
+      if (refusal.isOutage) for (const part of [this.#backlog, this.#folders, this.#tapes]) part.clear();
+      this.#isPaused = Boolean(place.match || place.type) || [401, 403].includes(refusal.status); // asking again would fill the audit log
     } finally {
       this.#inFlight -= 1;
     }
@@ -169,13 +195,16 @@ export class KeysPage {
     if (page.more && last >= 0) page.keys.length = last + 1;
     this.#isPaused = "cursor" in parameters || (page.more && last < 0);
     page.more ||= hasMore && last >= 0;
+    this.#showKeys(page, page.more ? "No keys found so far. Click Next to continue the search." : "No keys found.");
+  }
+
+  /** Show a page that was read successfully, or the message `none` if it is empty. */
+  #showKeys(page, none) {
     this.#fill(page);
     if (this.#place.bytes) this.#panel?.showRow(this.#binaryRow);
-    const count = page.keys.length;
-    const none = page.more ? "No keys found so far. Click Next to continue the search." : "No keys found.";
     set(this.#state, { "data-fault": null });
     this.#rights.replaceChildren();
-    text(this.#state, this.#done + (count ? "" : none));
+    text(this.#state, this.#done + (page.keys.length ? "" : none));
   }
 
   #fill(page) {
@@ -192,7 +221,11 @@ export class KeysPage {
   #link(row) {
     const name = { key: row.key ?? "", bytes: row.key_base64 ?? "" };
     const isCurrent = name.key === this.#place.key && name.bytes === this.#place.bytes;
-    return h("a", { href: addressOf({ ...this.#place, ...name }), "aria-current": isCurrent && "true" }, nameOf(name));
+    return h("a", { href: addressOf({ ...this.#place, ...name, group: "" }), "aria-current": isCurrent && "true" }, this.#nameOf(name));
+  }
+
+  #nameOf(name) {
+    return name.bytes ? nameOf(name) : nameIn(databaseOf(this.#place.prefix), name.key);
   }
 
   async #goOn() {
@@ -210,12 +243,15 @@ export class KeysPage {
   }
 
   #showPlace() {
-    const { prefix, at } = this.#place;
+    const { prefix, match, type, at } = this.#place;
+    const database = databaseOf(prefix);
     const timeMs = isRevision(at) ? NaN : Date.parse(at);
-    this.#prefix.value = prefix;
+    this.#database.value = database;
+    this.#prefix.value = match || escapePrefix(prefix.slice(database.length));
+    this.#type.value = type;
     this.#time.value = Number.isNaN(timeMs) ? "" : new Date(timeMs).toISOString().slice(0, 19);
-    const segments = prefix.match(/[^/]*\/|[^/]+/g) ?? [];
-    const links = segments.map((segment, index) => h("a", { href: addressOf({ prefix: segments.slice(0, index + 1).join(""), at }) }, plain(segment)));
+    const segments = prefix.match(/[^/:]*[/:]|[^/:]+/g) ?? [];
+    const links = segments.map((segment, index) => h("a", { href: addressOf({ prefix: segments.slice(0, index + 1).join(""), at }) }, index ? plain(segment) : nameIn("", segment)));
     this.#path.replaceChildren(...(prefix ? [h("a", { href: addressOf({ at }) }, "All"), ...links] : []));
     this.#path.hidden = !prefix;
     this.#past.hidden = !at;
@@ -230,7 +266,7 @@ export class KeysPage {
 
   /** List `read`, the prefixes that the user's token may read. */
   #showRights(read) {
-    const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix, at: this.#place.at }) }, plain(prefix))));
+    const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix, at: this.#place.at }) }, nameIn("", prefix))));
     this.#rights.replaceChildren(...(links.length ? [h("li", {}, "Your token may read:"), ...links] : []));
   }
 
@@ -243,7 +279,7 @@ export class KeysPage {
     const place = this.#place;
     const row = this.#binaryRow;
     this.#table.update(this.#page.keys);
-    this.#panel = place.key || row ? new KeyPanel({ place, row, title: nameOf(place), onChange: (isDeleted) => this.#changed(isDeleted) }) : null;
+    this.#panel = place.key || row ? new KeyPanel({ place, row, title: this.#nameOf(place), onChange: (isDeleted) => this.#changed(isDeleted) }) : null;
     this.#chosen.hidden = !this.#panel;
     this.#chosen.replaceChildren(this.#panel?.root ?? "");
     if (isChosen) this.#panel?.focus();

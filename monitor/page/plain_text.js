@@ -42,6 +42,11 @@ export function preview({ value, value_base64: base64 }) {
   return h("bdi", { class: "escape" }, hexDigits(bytesOf(base64.slice(0, 80))));
 }
 
+/** Convert an element of a collection, which is a string or {base64}, to a row. */
+export const asRow = (element) => (typeof element === "string" ? { value: element } : { value_base64: element.base64 });
+
+export const previewOf = (element) => (element === "" ? h("i", {}, "empty") : preview(asRow(element)));
+
 /** Return the formats that fit a value, the best first, as functions that return [text, whether it is truncated]. */
 export function representations(bytes) {
   const text = textOf(bytes);

@@ -133,10 +133,10 @@ def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page
         redis.execute("XREADGROUP", "GROUP", MARKUP, "c", "COUNT", 1, "STREAMS", "types/stream", ">")
         keys_cluster.open(watched_page, "?prefix=types/", ROOT_TOKEN)
         for kind, length in ("set", 3), ("sorted set", 2), ("hash", 2), ("stream", 3), ("list", 60):
-            page.get_by_role("link", name=f"types/{kind}", exact=True).click()
+            page.locator(".keys-list").get_by_role("link", name=f"types/{kind}", exact=True).click()
             watched_page.wait_for_text("[data-fact=Type]", kind)
             page.get_by_role("button", name="ff 00").first.wait_for()
-            page.get_by_role("button", name=MARKUP).first.click()
+            page.locator(".key-elements").get_by_role("button", name=MARKUP).first.click()
             assert page.inner_text(".key-collection .key-value") == MARKUP
             assert page.inner_text("[data-fact=Length]") == str(length)
             assert f"{kind} of {length}" in page.inner_text(".keys-list")
@@ -211,6 +211,22 @@ def test_a_restricted_user_starts_with_the_readable_prefixes(
     assert page.locator("#keys-view [data-fault]").count() == 0
     page.goto(f"{keys_cluster.url}/#/keys?prefix=pages/")
     watched_page.wait_for_text(".keys-state[data-fault]", "this token")
+
+
+def test_searches_and_backlogs_need_the_right_to_read(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page = watched_page.page
+    with RedisClient(keys_cluster.redis) as redis:
+        for key in "orders/queue", "secret/queue":
+            redis.execute("RPUSH", key, "job")
+    keys_cluster.open(watched_page, "?prefix=orders/")
+    watched_page.wait_for_text(".backlog", "orders/queue")
+    for pattern, selector, shown in ("*/queue", ".keys-state", "Choose a prefix"), ("orders/q*", "tbody", "list of 1"):
+        page.fill("#keys-prefix", pattern)
+        page.press("#keys-prefix", "Enter")
+        watched_page.wait_for_text(f".keys-list {selector}", shown)
+    refused = ["keys?backlog=true", "keys?type=list", "keys?match=secret/*", "key/elements?key=secret/queue&group=g"]
+    statuses = "targets => Promise.all(targets.map(async target => (await fetch(`/api/${target}`)).status))"
+    assert page.evaluate(statuses, ["keys?match=orders/*", *refused]) == [200, 403, 403, 403, 403]
 
 
 def test_the_page_shows_who_is_logged_in(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
