@@ -49,6 +49,11 @@ def test_a_cursor_keeps_the_filter_and_the_other_options(client: Client[str]) ->
     ]
 
 
+def test_only_the_part_of_a_pattern_with_wildcards_must_be_short(client: Client[str]) -> None:
+    client.put(key := "*" + "k" * 1_000, "")
+    assert rows(client, match=f"\\{key}*") == [(key, "")]
+
+
 def test_a_backlog_without_queues_is_empty(client: Client[str]) -> None:
     assert get(client, backlog="true") == {"lists": [], "groups": [], "complete": True}
 
@@ -58,6 +63,7 @@ def test_a_backlog_without_queues_is_empty(client: Client[str]) -> None:
     [
         ({"match": "b*", "prefix": "a"}, "must match the whole key"),
         ({"match": ""}, "empty"),
+        ({"match": "*" + "a" * 256}, "from its first wildcard"),
         ({"type": "queue"}, "must be 'string'"),
         ({"type": "list", "count": "true"}, "cannot be combined"),
         ({"match": "*", "cursor": "a"}, "cannot be combined"),

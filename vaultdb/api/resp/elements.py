@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Iterator
 from heapq import nlargest
 from itertools import islice
@@ -26,12 +27,19 @@ from vaultdb.kv.pages import parse_summary
 from vaultdb.runtime.clock import wall_ms
 
 _CONSUMERS_MAX = 100
+_WILDCARD_PART_BYTES_MAX = 256
+"""The longest part of a pattern after its literal prefix. It may be compared at every position of every key."""
+_LITERAL = re.compile(rb"\A(?:\\.|[^*?[])*+", re.DOTALL)
 
 
 class KeyFilter:
     """Accepts the keys that SCAN would return with MATCH `pattern` and TYPE `kind`. Either may be empty."""
 
     def __init__(self, pattern: bytes, kind: str) -> None:
+        if len(pattern) - len(_LITERAL.findall(pattern)[0]) > _WILDCARD_PART_BYTES_MAX:
+            raise BadRequest(
+                f"the pattern has more than {_WILDCARD_PART_BYTES_MAX} bytes from its first wildcard on; shorten it"
+            )
         self._pattern, self._kind = GlobPattern(pattern or b"*"), kind
         self.prefix = self._pattern.prefix
 
@@ -178,7 +186,7 @@ def _describe(group: Group) -> dict[str, Any]:
     entries = group.stream.entries
     return {
         "name": parts.to_json(group.name),
-        "consumers": len(group.consumers()),
+        "consumers": group.count_consumers(),
         "pending": group.count_pending(),
         "last_delivered_id": format_id(group.last_id).decode(),
         "lag": group.lag(),
