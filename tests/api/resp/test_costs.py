@@ -223,6 +223,18 @@ def test_a_change_is_refused_as_soon_as_it_is_too_large(monkeypatch, line):
     assert len(changes) < 40
 
 
+def test_the_changes_of_all_calls_in_a_transaction_count_together(monkeypatch):
+    data = world(30, 4_000, "*HSET K M 0")
+    monkeypatch.setattr(limits, "COLLECTION_CHANGE_BYTES_MAX", 20_000)
+    buffer = data.buffer(data.stored)
+    for number in [*[0] * 20, 1, 2, 3, 4]:
+        buffer.check_size()
+        for line in ("HSET K M 1", "HSET K M 2"):
+            execute(buffer, data.request(line, number))
+    with pytest.raises(LimitExceeded, match="change fewer elements"):
+        buffer.check_size()
+
+
 def counting(function, calls):
     return lambda *arguments, **options: calls.append(1) or function(*arguments, **options)
 

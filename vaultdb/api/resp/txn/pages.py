@@ -108,13 +108,12 @@ def check_change(size_bytes: int) -> None:
 class _Source:
     """The PageSource of one collection. Until a copy is stored, it reads the pages of its `origin`."""
 
-    __slots__ = ("checkpoint", "id", "is_new", "loader", "origin")
+    __slots__ = ("checkpoint", "id", "loader", "origin")
     check_change = staticmethod(check_change)
 
     def __init__(self, loader: PageLoader, stored_id: bytes = b"", origin: bytes = b"") -> None:
         self.loader, self.checkpoint = loader, loader.checkpoint
         self.id = stored_id or os.urandom(ID_BYTES)
-        self.is_new = not stored_id
         self.origin = origin or self.id
 
     def load(self, names: Sequence[bytes], /) -> list[Page]:
@@ -127,11 +126,6 @@ def new_collection(kind: str, loader: PageLoader) -> Collection:
 
 def open_collection(root: bytes, loader: PageLoader) -> Collection:
     return Collection.decode(root[ID_BYTES:], _Source(loader, root[:ID_BYTES]))
-
-
-def is_new(collection: Collection) -> bool:
-    """Return whether the collection was created or copied by this transaction, which must write all of its pages."""
-    return cast(_Source, collection.source).is_new
 
 
 def changed_bytes(collection: Collection) -> int:
