@@ -115,7 +115,7 @@ class Lease(blocks.Uncopyable):
     def _keep_renewing(self) -> Steps[None]:
         """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or someone else revokes it."""
         while True:
-            yield SleepStep(min(self.ttl_s / 3, self.left_s))
+            yield SleepStep(min(self.ttl_s / 3, self.left_s / 2))  # Acquiring a lock may have used up most of it.
             try:
                 yield from self._renew()
             except Lost:

@@ -58,6 +58,18 @@ def test_a_failure_begins_the_hold_and_a_success_with_the_same_token_ends_it(nod
     asyncio.run(main())
 
 
+def test_a_failure_is_reported_once_the_older_holder_has_committed(node: LoopNode) -> None:
+    async def main() -> None:
+        await write(node, txn(exists=True, put="price"))
+        second = write(node, txn(exists=True, hold=2))
+        assert await is_waiting(second)
+        assert len(node.gate.holds) == 2
+        await write(node, txn(exists=False, put="price"))
+        assert not (await second).succeeded
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize(("writes", "is_in_window"), [(b"", False), (b"order", True)])
 def test_a_key_that_the_token_may_only_read_needs_a_window(node: LoopNode, writes: bytes, is_in_window: bool) -> None:
     async def main() -> None:

@@ -7,6 +7,7 @@ sessions.py                the ids that make a retried write happen only once, a
 order.py                   sends the writes of each key in the order of the calls
 requests.py, steps.py      the requests and replies, and the interface to the transport
 transact.py                runs a transaction function until it commits; turns.py queues conflicting calls
+holds.py                   keeps other writers from starving a transaction function
 read_set.py, prefetch.py   the reads of a transaction function
 scopes.py, unfinished.py   nested transaction functions, and work that escapes one
 amounts.py                 adds whole amounts to decimal values

@@ -77,7 +77,8 @@ def _as_decimal(request: Any) -> Any:
     if type(request) is Batch:
         return request._replace(operations=[*map(_as_decimal, request.operations)])
     if type(request) is Txn:
-        return Txn(request.compare, [*map(_as_decimal, request.then)], [*map(_as_decimal, request.otherwise)])
+        then, otherwise = [*map(_as_decimal, request.then)], [*map(_as_decimal, request.otherwise)]
+        return request._replace(then=then, otherwise=otherwise)
     if _whole_keys(request):
         return request._replace(**{name: Decimal(number) for name, number in request.amounts().items()})
     return request

@@ -158,8 +158,8 @@ class ClientCalls(Generic[V]):
     def read(self, request: ReadRequest) -> Steps[NodeReply]:
         return self.executor.read(request, self.timeout_s)
 
-    def write(self, request: WriteRequest) -> Steps[NodeReply]:
-        return self.executor.write_in_order(request, self.timeout_s)
+    def write(self, request: WriteRequest, *, once: bool = True) -> Steps[NodeReply]:
+        return self.executor.write_in_order(request, self.timeout_s, once=once)
 
     def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
         if not isinstance(values, Mapping):
@@ -213,7 +213,7 @@ class ClientCalls(Generic[V]):
         return self._txn(request, once)
 
     def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
-        answer = yield from self.executor.write_in_order(request, self.timeout_s, once=once)
+        answer = yield from self.write(request, once=once)
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise
         results: list[Any] = []

@@ -19,6 +19,7 @@ from vaultdb.client._core.requests import (
     NodeReply,
     Request,
     ScanPage,
+    Txn,
     WatchRequest,
     WriteId,
 )
@@ -44,12 +45,15 @@ def must_be_native(request: Request) -> bool:
 
 
 def must_be_http(request: Request) -> bool:
-    """Return whether the request exists only in the HTTP API."""
+    """Return whether the request exists only in the HTTP API. That includes holds, because on a pipelined connection, a
+    commit could end up behind a write that waits for its hold.
+    """
     return (
         type(request) is ListMembers
         or type(request) is CheckHealth
         or type(request) is HistoryRequest
         or (type(request) is ScanPage and bool(request.at))
+        or (type(request) is Txn and bool(request.hold))
     )
 
 

@@ -230,6 +230,8 @@ class Txn(NamedTuple):
     compare: Sequence[Comparison]
     then: Sequence[Operation]
     otherwise: Sequence[Operation] = ()
+    hold: int = 0
+    """The id of a hold (holds.py), or 0. A hold requires HTTP."""
 
 
 class PutMany(NamedTuple):

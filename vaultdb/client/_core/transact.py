@@ -3,6 +3,9 @@
 The function's writes are buffered, and sent as one transaction that compares everything that it has read. That commit
 is an ordinary exactly-once write, and the function runs again only if a node has replied that a comparison failed.
 
+A quick function whose commit has failed sends it again with a hold (holds.py), and then runs again at once. Without a
+hold, it pauses first.
+
 A run that writes nothing or raises an exception sends only the comparisons. If they fail, everything that it has read
 is fetched again at one revision. The next run reads that copy and needs no check, so writers cannot starve it.
 """
@@ -16,6 +19,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from vaultdb import decimals
+from vaultdb.client._core import holds
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import BACKOFF_S_MAX
 from vaultdb.client._core.prefetch import Prefetched, Row, encoded
@@ -172,6 +176,7 @@ class TransactCall:
         self._join_ns = self._executor.now_ns()
         """The time from which this call takes part in the queues."""
         self._first_loss_ns: int | None = None
+        self._hold: holds.HoldingCalls | None = None
 
     def run(self, function: Callable[[Attempt], Steps[tuple[Any, BaseException | None]]]) -> Steps[Attempt]:
         """Run `function`, which returns its result and its exception, until an attempt is valid."""
@@ -187,16 +192,20 @@ class TransactCall:
                     attempt.result, attempt.error = yield from function(attempt)
                 finally:
                     attempt.end()
-                pause_s = 0.0
+                pause_s, is_quick = 0.0, began_left_s - self._left_s() < holds.QUICK_S
                 takes_turns = attempt.error is None and self._executor.now_ns() >= self._join_ns
                 if takes_turns and not queues.join(self._waiter, attempt.reads.changed_by(attempt.pending)):
+                    yield from self._release()
                     yield WaitStep(self._waiter.wait, max(self._left_s() - reserve_s, 0))
-                elif (yield from self._finish(attempt)):
+                elif (yield from self._finish(attempt, is_quick)):
+                    yield from self._release()
                     return attempt
                 else:
+                    if not is_quick or self._checked_revision is not None:
+                        yield from self._release()
                     yield from self._check_locks(attempt)
                     shortest_s = min(shortest_s, began_left_s - self._left_s())
-                    if self._checked_revision is None or len(self._outdated) > 1:
+                    if self._hold is None and (self._checked_revision is None or len(self._outdated) > 1):
                         pause_s = self._backoff_s(runs, shortest_s)
                     self._limit_turn()
                 if self._left_s() - pause_s <= reserve_s:
@@ -210,6 +219,9 @@ class TransactCall:
                 if self._checked_revision is not None:
                     prefetched = yield from attempt.reads.prefetch(self._outdated, self._checked_revision)
                     self._outdated.append(attempt.reads)
+        except VaultError:
+            yield from self._release()
+            raise
         finally:
             for consumer, _ in self._prepared:
                 consumer._retrying.pop(self, None)
@@ -234,11 +246,11 @@ class TransactCall:
         """
         return self._executor.generator.uniform(0, min(attempt_s * max(_BACKOFF_ATTEMPTS / runs, 1), BACKOFF_S_MAX))
 
-    def _finish(self, attempt: Attempt) -> Steps[bool]:
+    def _finish(self, attempt: Attempt, is_quick: bool) -> Steps[bool]:
         """Commit the attempt, or only check its reads if it has nothing to commit. Return False after a conflict."""
         if attempt.error is None and (attempt.writes or attempt.advances):
             try:
-                return bool((yield from self._commit(attempt)))
+                return (yield from self._commit(attempt, is_quick))
             except (BadRequest, Forbidden, TooLarge) as error:
                 attempt.error = error  # Inconsistent reads may have led to the writes that were refused.
         if attempt.reads.is_consistent:
@@ -257,8 +269,33 @@ class TransactCall:
         self._checked_revision = reply.revision
         return reply.result.succeeded
 
-    def _commit(self, attempt: Attempt) -> Steps[Outcome]:
-        calls = ClientCalls(self._executor, BYTES, timeout_s=self._request_timeout_s())
+    def _commit(self, attempt: Attempt, is_quick: bool) -> Steps[bool]:
+        """Return whether the commit has succeeded. If not, the call of a quick function now has a hold, if possible."""
+        if self._hold is not None and not attempt.comparisons():  # This run has read nothing.
+            yield from self._release()
+        outcome = yield from self._send_commit(attempt)
+        is_wanted = not outcome and is_quick and self._left_s() > _RESERVE_SHARE * self._timeout_s
+        if is_wanted and self._hold is None and holds.may_hold(self._executor):
+            self._hold = holds.HoldingCalls(self._executor)
+            self._hold.ordered_keys.update(write.key for write in attempt.writes)
+            try:
+                outcome = yield from self._send_commit(attempt)
+            except VaultError as error:
+                if not holds.note_refusal(self._executor, error):
+                    raise
+                self._hold = None
+        if outcome:
+            self._hold = None
+        return bool(outcome)
+
+    def _release(self) -> Steps[None]:
+        hold, self._hold = self._hold, None
+        if hold is not None:
+            yield from hold.release(self._left_s())
+
+    def _send_commit(self, attempt: Attempt) -> Steps[Outcome]:
+        calls = self._hold or ClientCalls(self._executor, BYTES)
+        calls.timeout_s = self._request_timeout_s()
         if not attempt.advances:
             return calls.txn(attempt.comparisons(), attempt.writes, (), True)
         first, last = attempt.advances[0], attempt.advances[-1]

@@ -13,6 +13,7 @@ from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_
 from vaultdb.client._core.requests import (
     Get,
     GetMany,
+    KeepLease,
     NodeReply,
     OpenSession,
     RawEvent,
@@ -246,11 +247,12 @@ class AsyncWatchStream:
 
 def pool_of(request: Request) -> str:
     """Return the name of the connection pool for a request. Replies arrive in order, so separate pools keep reads from
-    waiting behind writes, and stale reads behind other reads.
+    waiting behind writes, and stale reads behind other reads. Leases are renewed with the reads, because a write can
+    wait a long time for a transaction that holds its key.
     """
     if isinstance(request, Get | GetMany | ScanPage):
         return "stale" if request.level.read == "stale" else "read"
-    return "write"
+    return "read" if type(request) is KeepLease else "write"
 
 
 class _LoopState:
