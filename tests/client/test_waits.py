@@ -13,6 +13,7 @@ from vaultdb.client._core.requests import (
     CloseSession,
     Get,
     Increment,
+    KeepLease,
     KeyState,
     ListMembers,
     NodeReply,
@@ -21,7 +22,7 @@ from vaultdb.client._core.requests import (
     Request,
     Txn,
 )
-from vaultdb.client.locks import GRACE_S, acquire_lock
+from vaultdb.client.locks import GRACE_S, Lock, acquire_lock
 from vaultdb.errors import LeaseNotFound, Taken, Unavailable, Undecided, Unknown, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
@@ -59,6 +60,14 @@ def test_an_outage_does_not_extend_the_wait(holder: bytes | None, answers: int, 
 def test_a_lease_that_always_expires_does_not_extend_the_wait() -> None:
     with pytest.raises(Unavailable, match="too short"):
         acquire(cluster_with(None, 10_000, LeaseNotFound("expired")), 1)
+
+
+def test_a_lock_whose_acquisition_was_delayed_is_renewed_in_time() -> None:
+    cluster = cluster_with(None, 1)
+    lock = Lock(cluster.executor, "id", 0, 10, None)
+    cluster.sleep(9)
+    cluster.run(lock._keep_renewing())
+    assert cluster.requests[0][1] == KeepLease("id")
 
 
 def test_a_lock_that_may_have_been_taken_is_released() -> None:

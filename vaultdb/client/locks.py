@@ -114,8 +114,10 @@ class Lease(blocks.Uncopyable):
 
     def _keep_renewing(self) -> Steps[None]:
         """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or someone else revokes it."""
+        pause_s = self.left_s / 3  # The write that acquired a lock may have been delayed for most of its time.
         while True:
-            yield SleepStep(min(self.ttl_s / 3, self.left_s / 2))  # Acquiring a lock may have used up most of it.
+            yield SleepStep(min(pause_s, self.left_s))
+            pause_s = self.ttl_s / 3
             try:
                 yield from self._renew()
             except Lost:
