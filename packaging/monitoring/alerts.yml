@@ -44,6 +44,30 @@ groups:
           summary: "The spare {{ $labels.member }} is unreachable, so it cannot replace a voter"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#spares
 
+      - alert: VaultDBWeakVoters
+        expr: vaultdb_finding{code="weak_voters"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} would tolerate one more failure if you promoted a learner or spare"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#spares
+
+      - alert: VaultDBBrokenLink
+        expr: vaultdb_finding{code="broken_link"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} has no working link to another running member; `vaultdb status` shows the cause"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#broken-links
+
+      - alert: VaultDBLinksAtRisk
+        expr: vaultdb_finding{code="links_at_risk"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Too few voters of {{ $labels.job }} can reach each other; writes may be refused if one is lost"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#broken-links
+
       - alert: VaultDBLeaderChanges
         expr: max by (job) (increase(vaultdb_leader_changes_total[10m])) > 3
         labels: {severity: warning}

@@ -39,6 +39,8 @@ class FakeMembers:
         self.leader = 0
         self.cluster_id = "ab" * 16
         self.next_id = 5
+        self.additions: Document = {}
+        """Further fields of the member list."""
         self.admin_requests: list[Any] = []
         self.failure: VaultError | None = None
         self.failure_after: VaultError | None = None
@@ -49,7 +51,7 @@ class FakeMembers:
         self._fail()
         return {
             "cluster_id": self.cluster_id, "leader": self.leader, "term": 4, "index": 9, "committed": True,
-            "joint": False, "members": self.rows,
+            "joint": False, "members": self.rows, **self.additions,
         }  # fmt: skip
 
     def change(self, *changes: Document) -> Document:
@@ -94,6 +96,7 @@ class FakeMembers:
             if one["incarnation"] == "":
                 raise ChangeRefused(f"{one['name']} lacks 900 entries")
             one["role"] = "voter"
+            one.pop("spare", None)
 
     def _fail(self) -> None:
         failure, self.failure = self.failure, None

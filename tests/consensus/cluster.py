@@ -362,6 +362,7 @@ class Cluster:
         self.network: list[tuple[NodeId, NodeId, bytes]] = []
         self.isolated: set[NodeId] = set()
         """Nodes whose incoming and outgoing frames are all dropped, although their connections stay open."""
+        self.broken: set[tuple[NodeId, NodeId]] = set()
         self.members: list[Member] = []
         self.config = config(nodes, data_dir)
         self.members = [member(files.get(n, self.config).node(n), self) for n in range(nodes)]
@@ -401,7 +402,19 @@ class Cluster:
         return not self.network and not any(member.is_up and member.writes for member in self.members)
 
     def is_cut(self, src: NodeId, dst: NodeId) -> bool:
-        return bool({src, dst} & self.isolated)
+        return bool({src, dst} & self.isolated) or (src, dst) in self.broken
+
+    def break_links(self, *links: tuple[NodeId, NodeId]) -> None:
+        """Close the connections between each pair of nodes, and give them time to report that."""
+        for src, dst in (*links, *(link[::-1] for link in links)):
+            self.broken.add((src, dst))
+            self.members[src].reachable.discard(dst)
+        self.run(200)
+
+    def mend_links(self) -> None:
+        for src, dst in self.broken:
+            self.members[src].reachable.add(dst)
+        self.broken = set()
 
     def run(self, ms: int) -> None:
         for _ in range(ms // 10):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -128,5 +129,24 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
         cluster.launch("add", "node2")
         wait_for_voters(cluster, 0, 1, 2)
         assert cluster.get(2, "k") == "v"
+    finally:
+        cluster.close()
+
+
+def test_no_cluster_is_founded_while_a_silent_node_accepts_connections(is_secure: bool) -> None:
+    """The listener stands for a frozen node, which may have data. Once it is gone, the timeout applies."""
+    cluster = StandaloneCluster(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)
+    try:
+        with socket.create_server(("127.0.0.1", cluster.ports(0)["peer"]), backlog=1024):
+            for node in (1, 2):
+                cluster.run(node)
+            cluster.wait_until_up([1, 2])
+            for node in (1, 2):
+                wait_until(
+                    lambda node=node: "until it hears from node0, where" in cluster.last_output(node),
+                    "the node waits for node0 alone",
+                )
+            assert [cluster.status(node)["role"] for node in (1, 2)] == ["waiting"] * 2
+        cluster.leader(among=[1, 2])
     finally:
         cluster.close()

@@ -18,6 +18,7 @@ from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.administration import AdminRequests
 from vaultdb.consensus.members.admission import Admission
 from vaultdb.consensus.members.autopilot import Autopilot
+from vaultdb.consensus.members.connectivity import Connectivity
 from vaultdb.consensus.members.data_loss import DataLossDetector
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.members.key_exchange import KeyExchange
@@ -86,10 +87,13 @@ class Components:
             self.disk_speed,
             self.disk_space,
             self.fitness,
+            self.connectivity,
             self_healing=node.config.cluster.self_healing,
             before_transfer=self.proposer.append_collection,
         )
-        self.autopilot = Autopilot(node.config.cluster, raft, self.handover, self.fitness, self.disk_space)
+        self.autopilot = Autopilot(
+            node.config.cluster, raft, self.handover, self.fitness, self.disk_space, self.connectivity
+        )
 
     def _init_membership(self, node: NodeConfig, interfaces: DriverInterfaces, ids: RandomIds) -> None:
         """Create the components that track the members and their addresses, and decide which senders to trust."""
@@ -103,6 +107,7 @@ class Components:
         self.disconnected_ns: dict[NodeId, int] = {}
         """The time at which each disconnected peer lost its connection."""
         self.reachability = Reachability(self.addresses, peers, interfaces.connection_fault)
+        self.connectivity = Connectivity(raft, peers)
         self.keys = KeyExchange(node.id, peers, interfaces.keys)
         self.placements = PlacementReports(node, raft, peers)
         self.reconciler = RosterReconciler(
@@ -162,6 +167,7 @@ class Components:
             self.members.upgrade_status,
             {address.id: rosters.member_of(address) for address in configured_members(node)},
             self.keys.keys_in_file,
+            self.connectivity,
             leader_wait_ms=settings.leader_wait_ms,
             request_timeout_ms=settings.request_timeout_ms,
             first_number=first_number,
@@ -170,7 +176,12 @@ class Components:
     def members_document(self) -> dict[str, Any]:
         read_leases = self._has_leases and self.admission.in_use.peers >= PEERS_WITH_READ_LEASES
         members = self.members.document(self.disk_space.full)
-        return members | {"read_leases": read_leases} | self.autopilot.status(self.time.now_ns)
+        broken_links = [[*ends] for ends in sorted(self.connectivity.broken)]
+        return (
+            members
+            | {"read_leases": read_leases, "broken_links": broken_links}
+            | self.autopilot.status(self.time.now_ns)
+        )
 
     def _behind_reason(self) -> str | None:
         return self.disk_space.behind_reason if self.disk_space.is_behind else None

@@ -11,6 +11,7 @@ from vaultdb.consensus.fitness import REPORT
 from vaultdb.consensus.housekeeping import Housekeeping
 from vaultdb.consensus.log.writer import NO_READY, LogWrite
 from vaultdb.consensus.members.admission import MEMBER, ExclusionReason
+from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.members.placement import PLACEMENT
 from vaultdb.consensus.members.upgrade import version_announcement
 from vaultdb.consensus.peers.addresses import PeerAddress
@@ -117,6 +118,8 @@ class Dispatcher:
     def _on_admin_request(self, sender: Sender, request: Admin, now_ns: int) -> None:
         if request.operation == REPORT:
             self._parts.fitness.on_report(sender.src, request.argument, now_ns)
+        elif request.operation == UNREACHED:
+            self._parts.connectivity.on_report(sender.src, request.argument, now_ns)
         elif request.operation == PLACEMENT:
             self._parts.placements.on_report(sender.src, request.argument)
         else:

@@ -11,6 +11,7 @@ from vaultdb.consensus.disk_space import DiskSpaceMonitor
 from vaultdb.consensus.disk_speed import SLOW_MS, DiskSpeedMonitor
 from vaultdb.consensus.fitness import LeaderFitness
 from vaultdb.consensus.interfaces import Peers
+from vaultdb.consensus.members.connectivity import Connectivity
 from vaultdb.consensus.peers.append_latency import AppendLatencies
 from vaultdb.errors import ChangeRefused
 from vaultdb.raft.messages import NOBODY, NodeId
@@ -49,6 +50,7 @@ class HandoverPolicy:
         disk_speed: DiskSpeedMonitor,
         disk_space: DiskSpaceMonitor,
         fitness: LeaderFitness,
+        connectivity: Connectivity,
         *,
         self_healing: bool,
         before_transfer: Callable[[], None],
@@ -63,6 +65,7 @@ class HandoverPolicy:
         self._disk_speed = disk_speed
         self._disk_space = disk_space
         self._fitness = fitness
+        self._connectivity = connectivity
         self._self_healing = self_healing
         self._voluntary_ns: deque[int] = deque(maxlen=HOURLY_MAX)
         """The times of the latest handovers for a slow disk, lossy links or frequent restarts, which are
@@ -149,8 +152,13 @@ class HandoverPolicy:
         return len(times_ns) < HOURLY_MAX or now_ns - times_ns[0] >= _HOUR_NS
 
     def _transfer_to_better(self, now_ns: int, why: str, is_better: Callable[[NodeId], bool]) -> bool:
-        """Try to hand over to a voter for which `is_better` holds. Return False if there is none."""
+        """Try to hand over to a voter for which `is_better` holds. Return False if there is none.
+
+        A leader that can still write does not hand over if that would cut off a running voter.
+        """
         successor = self._successor(now_ns, is_better)
+        if self._connectivity.unreached_voters(successor) and not self._disk_speed.is_stalled:
+            return False
         if successor != NOBODY and self._try_transfer(now_ns, why, successor):
             self._voluntary_ns.append(now_ns)
         return successor != NOBODY
@@ -161,10 +169,11 @@ class HandoverPolicy:
         return if_unknown if latency_ms is None else latency_ms <= self._disk_speed.typical_ms / SPEEDUP_MIN
 
     def _successor(self, now_ns: int, is_suitable: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
-        """Choose the next leader among the connected voters that have disk space and satisfy `is_suitable`.
+        """Choose the next leader among the connected voters that have disk space, reach a quorum and satisfy
+        `is_suitable`. Return NOBODY if there is none.
 
-        Voters with a fast disk are preferred, then those with the highest priority, and then the one with the longest
-        log. Return NOBODY if no voter qualifies.
+        Voters that reach all other voters are preferred, then those with a fast disk, the fewest broken links, the
+        highest priority, and the longest log.
         """
         eligible = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
         candidates = []
@@ -173,11 +182,15 @@ class HandoverPolicy:
                 peer in eligible
                 and progress.is_alive
                 and progress.state is ProgressState.REPLICATE
+                and self._connectivity.reaches_quorum(peer)
                 and is_suitable(peer)
             ):
                 latency_ms = self._append_latencies.typical_ms(peer, now_ns)
                 is_fast = latency_ms is None or latency_ms < SLOW_MS
-                candidates.append((is_fast, self.priorities.get(peer, 0), progress.match_index, -peer))
+                reaches_voters, rank = not self._connectivity.unreached_voters(peer), self._connectivity.rank(peer)
+                candidates.append(
+                    (reaches_voters, is_fast, -rank, self.priorities.get(peer, 0), progress.match_index, -peer)
+                )
         return -max(candidates)[-1] if candidates else NOBODY
 
     def _try_transfer(self, now_ns: int, why: str, target: NodeId) -> bool:

@@ -45,6 +45,7 @@ class Housekeeping:
         """Run the tasks that are due. While one of them is in progress, this is due in every iteration."""
         parts = self._parts
         parts.members.follow()
+        parts.connectivity.update(now_ns)
         if now_ns >= self._next_second_ns:
             self._next_second_ns = now_ns + NS_PER_S
             self._run_every_second(now_ns)

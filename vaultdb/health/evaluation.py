@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator
 from vaultdb.health.findings import SEVERITIES, Finding, Severity
 from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
-from vaultdb.health.rules import archive, availability, clients, machines, members, standby
+from vaultdb.health.rules import archive, availability, clients, links, machines, members, standby
 
 _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = (
     *availability.RULES,
+    *links.RULES,
     machines.tokens,
     machines.backups,
     archive.archive,
@@ -27,6 +28,7 @@ FAULT_CODES = frozenset(
         availability.SPLIT,
         availability.NO_QUORUM,
         availability.NO_LEADER,
+        links.LINKS_AT_RISK,
         members.DOWN,
         members.SILENT,
         members.UNREACHED,
@@ -39,8 +41,8 @@ FAULT_CODES = frozenset(
         machines.DISK_FULL,
     }
 )
-"""The codes of the health problems which mean that a node is not up, accepted by its peers and caught up, or that its
-disk is full.
+"""The codes of the health problems which mean that a node is not up, accepted by its peers and caught up, that its
+disk is full, or that the quorum depends on a single voter's links.
 
 While there is such a problem, no other node should be taken down on purpose.
 """

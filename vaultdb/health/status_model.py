@@ -147,7 +147,7 @@ class Member(_Part):
 class Members(_Part):
     """The cluster's members, according to one node's log."""
 
-    OPTIONAL = ("read_leases", "replaceable", "priority_paused_ms")
+    OPTIONAL = ("read_leases", "broken_links", "replaceable", "priority_paused_ms")
 
     cluster_id: str = _field("The cluster's id, which changes with each restore or recovery.", "")
     leader: Count | None = _field("The leader's id, or null if no leader is known.")
@@ -157,6 +157,9 @@ class Members(_Part):
     joint: StrictBool = _field("Whether a change of voters is in progress.", False)
     members: tuple[Member, ...] = _field("The voters and learners.", ())
     read_leases: StrictBool = _field("Whether followers can serve linearizable reads without the leader.", False)
+    broken_links: tuple[Annotated[tuple[Count, ...], Field(min_length=2, max_length=2)], ...] = _field(
+        "On the leader, the pairs of members that it reaches, but that cannot reach each other.", ()
+    )
     replaceable: tuple[Count, ...] = _field("On the leader, the unreachable voters that a spare can replace.", ())
     priority_paused_ms: Count = _field("How much longer a manual transfer suspends the leader priorities.", 0)
 

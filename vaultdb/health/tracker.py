@@ -8,12 +8,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from vaultdb.health.findings import SEVERITIES, Finding, duration
-from vaultdb.health.rules import availability, machines, members, standby
+from vaultdb.health.rules import availability, links, machines, members, standby
 
 _REPORT_DELAY_MS = {
     availability.NO_LEADER: 2_000,
     availability.NO_QUORUM: 2_000,
     availability.QUORUM_AT_RISK: 5_000,
+    links.BROKEN_LINK: 5_000,
+    links.LINKS_AT_RISK: 5_000,
     members.DOWN: 5_000,
     members.SILENT: 5_000,
     members.UNREACHED: 5_000,
@@ -21,6 +23,7 @@ _REPORT_DELAY_MS = {
     members.BEHIND: 5_000,
     standby.NO_SPARE: 60_000,
     standby.SPARE_DOWN: 60_000,
+    standby.WEAK_VOTERS: 60_000,
 }
 """How long a problem must last before it is reported, by its code. Without this delay, every election, restart or slow
 reply would be reported.
@@ -49,8 +52,15 @@ _MEMBER_STATES = (
 """The codes of the problems that a member can have, grouped and ordered from the worst to the mildest. The health rules
 report only the worst one that applies.
 """
-_STANDBY = {standby.NO_SPARE, standby.SPARE_DOWN}
-_NEED_LEADER = {availability.QUORUM_AT_RISK, members.NOT_SERVING, members.BEHIND, machines.SLOW_WRITES, *_STANDBY}
+_STANDBY = {standby.NO_SPARE, standby.SPARE_DOWN, standby.WEAK_VOTERS}
+_NEED_LEADER = {
+    availability.QUORUM_AT_RISK,
+    links.LINKS_AT_RISK,
+    members.NOT_SERVING,
+    members.BEHIND,
+    machines.SLOW_WRITES,
+    *_STANDBY,
+}
 _SUPERSEDES = {
     availability.NO_QUORUM: {availability.NO_LEADER, *_NEED_LEADER},
     availability.NO_LEADER: _NEED_LEADER,

@@ -107,6 +107,11 @@ class RaftNode:
         if self._protocol.replication is not None:
             self._protocol.replication.unreachable(peer)
 
+    def rank_successors(self, ranks: Mapping[NodeId, int]) -> None:
+        """Make a leader that chooses its own successor prefer the lowest rank. The default rank is 0."""
+        if self._protocol.replication is not None:
+            self._protocol.replication.ranks = dict(ranks)
+
     def persisted(self, number: int) -> None:
         """Report that everything up to and including the Ready `number` is durable.
 
@@ -224,7 +229,7 @@ class RaftNode:
         return self._protocol.term, self._protocol.append_membership(membership.leave_joint(self._log.membership))
 
     def transfer_leadership(self, target: NodeId) -> None:
-        """Hand over leadership to `target`, or to the most up-to-date voter if it is NOBODY.
+        """Hand over leadership to `target`, or to the best voter (`rank_successors`) if it is NOBODY.
 
         Nothing can be proposed until the target campaigns or `election_ticks_min` ticks have passed (`transferring`).
         Raises NotLeader, or ChangeRefused if there is no suitable target.

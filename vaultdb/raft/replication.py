@@ -72,6 +72,8 @@ class Replication:
         self._heartbeat_ticks = config.heartbeat_ticks
         self._commit_due = 0
         """The commit index that all peers must be sent without waiting for further entries."""
+        self.ranks: dict[NodeId, int] = {}
+        """See `RaftNode.rank_successors`."""
         self.has_work = True
         """Whether `send_appends` must be called. Every event that may allow a message to a peer sets this."""
         self.promised_us = 0
@@ -121,13 +123,13 @@ class Replication:
         return {self._config.id, *(peer for peer, progress in self.progress.items() if progress.is_alive)}
 
     def best_voter(self) -> NodeId:
-        """Return the live voter that has the most of this leader's log, or NOBODY if no other voter is alive."""
+        """Return the live voter with the lowest rank and then the longest log, or NOBODY if no other is alive."""
         candidates = [
-            (progress.match_index, -peer)
+            (-self.ranks.get(peer, 0), progress.match_index, -peer)
             for peer, progress in self.progress.items()
             if progress.is_alive and peer in self._log.membership.voters
         ]
-        return -max(candidates)[1] if candidates else NOBODY
+        return -max(candidates)[-1] if candidates else NOBODY
 
     # Time.
 

@@ -137,7 +137,7 @@ def very_slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _slow_disk(cluster, 1_000, r"1,?\d\d\d")
 
 
-@scenario("The leader loses 20% of its packets", allowed=("is not serving",))
+@scenario("The leader loses 20% of its packets", allowed=("is not serving", "no working link"))
 def lost_packets(cluster: MonitoredCluster) -> Iterator[Expectation]:
     leader = cluster.leader()
     links = [

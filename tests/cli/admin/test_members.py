@@ -265,3 +265,34 @@ def test_a_switchover_is_checked_shown_and_confirmed(run: Run, members: FakeMemb
 def test_a_learner_replaces_a_voter_which_then_becomes_a_spare(run: Run, members: FakeMembers) -> None:
     assert run("promote", "extra", "--replace", "node2").exit_code == run("spare", "node2").exit_code == 0
     assert [view.member_role(one) for one in members.rows] == ["voter", "voter", "spare", "voter"]
+
+
+def test_a_configured_spare_is_a_spare_again_once_it_is_replaced(run: Run, members: FakeMembers) -> None:
+    members.rows[2]["spare_override"] = False
+    assert "node2 is a spare again" in run("promote", "extra", "--replace", "node2").stdout
+    assert run("promote", "node2", "--replace", "node1").exit_code == 0
+    assert [one["id"] for one in members.admin_requests if one["change"] == "spare"] == [2]
+
+
+@pytest.mark.parametrize(
+    ("west", "expected"), [("lllS", "vvvs"), ("Mlll", "svvv"), ("llSS", "vvvs"), ("SSS", "vvv"), ("llllS", "vvvvv")]
+)
+def test_a_switchover_promotes_the_spares_of_a_site_only_if_they_are_needed(
+    run: Run, members: FakeMembers, west: str, expected: str
+) -> None:
+    """A member is a learner (l), a spare (S), or a configured spare that an earlier switchover has unmarked (M)."""
+    marks = {"l": {}, "S": {"spare": True}, "M": {"spare_override": False}}
+    members.rows[3:] = [
+        row(5 + n, f"west{n}", 20_051 + 10 * n, role="learner") | {"site": "west"} | marks[kind]
+        for n, kind in enumerate(west)
+    ]
+    assert run("switchover", "--site", "west", "--yes").exit_code == 0
+    assert "".join(view.member_role(one)[0] for one in members.rows) == "lll" + expected
+
+
+def test_a_switchover_needs_links_between_the_new_voters(run: Run, members: FakeMembers, monkeypatch) -> None:
+    monkeypatch.setattr(switchover, "CATCH_UP_MS", 0)
+    members.additions = {"broken_links": [[1, 2]]}
+    assert "no working link between node1 and node2. Nothing" in run("switchover", "node1", "node2", "--yes").stderr
+    even = run("switchover", "node0", "node1", "--yes")
+    assert (even.exit_code, "2 voters tolerate no more failures than 1" in even.stderr) == (0, True)

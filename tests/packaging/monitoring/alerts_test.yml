@@ -34,6 +34,9 @@ tests:
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_gap", severity="warning"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="no_spare", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="spare_down", severity="warning", member="b"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="broken_link", severity="warning", member="b"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="weak_voters", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="links_at_risk", severity="warning"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="not_admitted", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="flapping", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="rebuild", severity="warning", member="b"}', values: "1x120"}
@@ -60,6 +63,9 @@ tests:
           - {value: 1, labels: '{alertname="VaultDBArchiveGap", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBNoSpare", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBSpareDown", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBWeakVoters", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBBrokenLink", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBLinksAtRisk", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBNotAdmitted", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBFlapping", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBRebuild", severity="warning"}'}

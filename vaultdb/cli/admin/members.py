@@ -78,10 +78,15 @@ def promote(options: ClusterOptions, name: str, old: str | None) -> None:
     _, admin = options.connect()
     document = admin.members()
     member, demoted = find_member(document, name), [] if old is None else [find_member(document, old)]
-    admin.change({"change": "promote", "id": member["id"]}, *({"change": "demote", "id": one["id"]} for one in demoted))
+    document = admin.change(
+        {"change": "promote", "id": member["id"]}, *({"change": "demote", "id": one["id"]} for one in demoted)
+    )
     click.echo(f"{member['name']} is now a voter.")
     for one in demoted:
         click.echo(f"{one['name']} is now a learner.")
+        if switchover.was_spare(find_member(document, str(one["id"]))):
+            admin.change({"change": "spare", "id": one["id"], "spare": True})
+            click.echo(f"{one['name']} is a spare again, as its configuration says.")
 
 
 @click.command()
@@ -99,38 +104,42 @@ def spare(options: ClusterOptions, name: str, off: bool) -> None:
 @click.command("switchover")
 @cluster_options
 @click.argument("names", metavar="[NODE]...", nargs=-1)
-@click.option("--site", "sites", metavar="SITE", multiple=True, help="Choose all members at this site; repeatable.")
+@click.option("--site", "sites", metavar="SITE", multiple=True, help="Choose the members at this site; repeatable.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def switch_over(options: ClusterOptions, names: tuple[str, ...], sites: tuple[str, ...], yes: bool) -> None:
     """Make exactly the given nodes the voters, without downtime.
 
-    All other members become learners, and none remains a spare. The cluster must have a quorum.
+    All other members become ordinary learners. With --site, that site's spares remain spares, unless they are needed
+    for an odd number of at least three voters. The cluster must have a quorum.
     """
     if not (names or sites):
         raise click.UsageError("Specify the new voters, or their --site.")
     _, admin = options.connect()
     document = admin.members()
-    voters = {find_member(document, name)["id"] for name in names}
-    voters.update(*(switchover.nodes_at(document, site) for site in sites))
-    document = switchover.check(admin, voters)
-    if changes := switchover.changes_for(document, voters):
-        _show_plan(document, voters)
+    target = switchover.target_of(document, {find_member(document, name)["id"] for name in names}, sites)
+    document = switchover.check(admin, target.voters)
+    if changes := switchover.changes_for(document, target):
+        _show_plan(document, target)
         if not yes:
             click.confirm("Switch over?", abort=True)
-        document = switchover.execute(admin, voters, changes)
-    chosen = {row["id"]: row["name"] for row in document["members"] if row["id"] in voters}
+        document = switchover.execute(admin, target, changes)
+    chosen = {row["id"]: row["name"] for row in document["members"] if row["id"] in target.voters}
     when = "now" if changes else "already"
     click.echo(f"The voters are {when} {', '.join(chosen.values())}, and the leader is {chosen[document['leader']]}.")
 
 
-def _show_plan(document: Document, voters: set[int]) -> None:
+def _show_plan(document: Document, target: switchover.Target) -> None:
+    voters, spares = target
     for row in document["members"]:
-        before, after = view.member_role(row), "voter" if row["id"] in voters else "learner"
+        before = view.member_role(row)
+        after = "voter" if row["id"] in voters else "spare" if row["id"] in spares else "learner"
         name = f"{row['name']} ({row['site']})" if row.get("site") else row["name"]
         click.echo(f"{name}: remains a {after}" if before == after else f"{name}: {before} -> {after}")
     count = sum(row["role"] != "learner" for row in document["members"])
     if (tolerated := (len(voters) - 1) // 2) < (count - 1) // 2:
         warn(f"the number of voters that may fail drops from {(count - 1) // 2} to {tolerated}.")
+    if len(voters) % 2 == 0:
+        warn(f"{len(voters)} voters tolerate no more failures than {len(voters) - 1}; prefer an odd number.")
 
 
 @click.command()

@@ -7,5 +7,6 @@ admission.py, durable_positions.py     which senders are trusted; detection of w
 data_loss.py                           exits so that a node that has lost data is rebuilt
 reconciler.py, key_exchange.py         keeping the roster and its public keys up to date
 placement.py, autopilot.py             sites, spares and leader priorities, and what the leader does with them
+connectivity.py                        the broken links between followers, which changes and handovers must respect
 upgrade.py                             the format versions that each member supports
 """

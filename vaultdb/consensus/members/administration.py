@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.members import changes
 from vaultdb.consensus.members.changes import PlannedChange
+from vaultdb.consensus.members.connectivity import Connectivity
 from vaultdb.consensus.members.upgrade import UpgradeStatus
 from vaultdb.consensus.peers.format import Admin, AdminAnswer
 from vaultdb.consensus.peers.roster import Roster, RosterMember, render
@@ -101,6 +102,7 @@ class AdminRequests:
         upgrade_status: Callable[[], UpgradeStatus],
         listed: Mapping[NodeId, RosterMember],
         keys_of: Callable[[str], Sequence[str]],
+        connectivity: Connectivity,
         *,
         leader_wait_ms: int,
         request_timeout_ms: int,
@@ -120,6 +122,7 @@ class AdminRequests:
         self._upgrade_status = upgrade_status
         self._listed = listed
         self._keys_of = keys_of
+        self._connectivity = connectivity
         self._wait_ns = leader_wait_ms * NS_PER_MS
         self._timeout_ns = request_timeout_ms * NS_PER_MS
         self._numbers = count(first_number)
@@ -245,7 +248,8 @@ class AdminRequests:
             else:
                 raise BadRequest(f"unknown membership operation {request.operation!r}")
         except Rejected as error:
-            self._refuse(request, error)
+            if not isinstance(error, ChangeNotYet) or now_ns >= request.refuse_at_ns:
+                self._refuse(request, error)
 
     def _change(self, request: PendingAdminRequest, view: LeadershipView, now_ns: int) -> None:
         """Propose the membership change or upgrade, once earlier changes are complete."""
@@ -263,14 +267,10 @@ class AdminRequests:
             # part.
             del self._requests[request.origin, request.number]
             return
-        try:
-            planned = self._plan(request, view.roster)
-            raft.propose_membership(planned.changes, context=render(planned.roster))
-        except ChangeNotYet:
-            if now_ns >= request.refuse_at_ns:
-                raise
-        else:
-            self._mark_sent(request, now_ns)
+        planned = self._plan(request, view.roster)
+        self._connectivity.check_change(planned.changes)
+        raft.propose_membership(planned.changes, context=render(planned.roster))
+        self._mark_sent(request, now_ns)
 
     def _plan(self, request: PendingAdminRequest, roster: Roster) -> PlannedChange:
         """Return the membership change that `request` asks for. Raises Rejected."""
@@ -285,11 +285,14 @@ class AdminRequests:
         raft, target = self._raft, request.argument
         if type(target) is not int:
             raise BadRequest("the target of a leadership transfer must be a node id")
+        is_new = request.term != raft.term or request.leader != self._id
+        if is_new:
+            self._connectivity.check_transfer(target)
         if roster.has_priorities and not self._pause_priorities(request, roster):
             return
         if target == self._id:
             self._complete(request, {"leader": self._id, "term": raft.term})
-        elif request.term != raft.term or request.leader != self._id:
+        elif is_new:
             raft.transfer_leadership(target)
             self._mark_sent(request, now_ns)
         elif raft.transferring == NOBODY:

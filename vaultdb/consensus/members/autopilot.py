@@ -3,7 +3,7 @@
 The leader acts only on what it has observed itself, without interruption: all timers restart with each term, each
 change of the voters, and each stall of this process. So there is at most one replacement per `replace_after_ms`. Safety
 does not depend on these timers. A replacement is an ordinary joint change, which the Raft core refuses unless the spare
-has caught up and a majority of both sets of voters is alive.
+has caught up and a majority of both sets of voters is alive. Both actions respect broken links (connectivity.py).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from vaultdb.config import ClusterSettings
 from vaultdb.consensus.disk_space import DiskSpaceMonitor
 from vaultdb.consensus.fitness import LeaderFitness
 from vaultdb.consensus.handover import HandoverPolicy
+from vaultdb.consensus.members.connectivity import Connectivity
 from vaultdb.consensus.peers.roster import UNFORMED, Roster, render, with_spare
 from vaultdb.consensus.timers import HOUSEKEEPING_INTERVAL_NS
 from vaultdb.errors import Busy, ChangeRefused
@@ -40,12 +41,14 @@ class Autopilot:
         handover: HandoverPolicy,
         fitness: LeaderFitness,
         disk_space: DiskSpaceMonitor,
+        connectivity: Connectivity,
     ) -> None:
         self._settings = settings
         self._raft = raft
         self._handover = handover
         self._fitness = fitness
         self._disk_space = disk_space
+        self._connectivity = connectivity
         self._roster = UNFORMED
         self._is_needed = False
         self._observed: object = None
@@ -116,14 +119,18 @@ class Autopilot:
             and progress.match_index >= self._required_index
             and peer not in self._disk_space.full
         }
-        self._fit = {peer: self._fit.get(peer, now_ns) for peer in self._healthy if self._fitness.is_fit(peer, now_ns)}
+        self._fit = {
+            peer: self._fit.get(peer, now_ns)
+            for peer in self._healthy
+            if self._fitness.is_fit(peer, now_ns) and not self._connectivity.rank(peer)
+        }
 
     def _replace(self, now_ns: int) -> bool:
         """Propose one replacement if any is due, and return whether it was proposed."""
         lost = _lasting(self._silent, self._settings.replace_after_ms, now_ns)
         for voter, spare in self._replacements(lost, _lasting(self._healthy, self._settings.stable_ms, now_ns)):
             roster = with_spare(with_spare(self._roster, voter, is_spare=True), spare, is_spare=False)
-            if self._propose(roster, Change(ChangeKind.VOTER, spare), Change(ChangeKind.LEARNER, voter)):
+            if self._propose(roster, *_swap(voter, spare)):
                 names = {"voter": roster.members[voter].name, "spare": roster.members[spare].name}
                 self._replacing = voter, spare, names
                 silent_ms = (now_ns - self._silent[voter]) // NS_PER_MS
@@ -132,7 +139,10 @@ class Autopilot:
         return False
 
     def _replacements(self, lost: Iterable[NodeId], healthy: Iterable[NodeId]) -> list[tuple[NodeId, NodeId]]:
-        """Return the permitted pairs of a lost voter and a healthy spare, those within one site first."""
+        """Return the permitted pairs of a lost voter and a healthy spare.
+
+        Spares that reach the most voters come first, and then those at the voter's site.
+        """
         membership, members = self._raft.membership, self._roster.members
         if not (lost and self._settings.self_healing) or not members.keys() >= {*membership.nodes}:
             return []
@@ -147,8 +157,10 @@ class Autopilot:
             for spare in spares
             if voter in membership.voters
             and _majority_site([site[spare if node == voter else node] for node in membership.voters]) == majority
+            and not self._connectivity.weakens(_swap(voter, spare))
         ]
-        return sorted(pairs, key=lambda pair: (site[pair[0]] != site[pair[1]], pair))
+        unreached = {spare: len(self._connectivity.unreached_voters(spare)) for spare in spares}
+        return sorted(pairs, key=lambda pair: (unreached[pair[1]], site[pair[0]] != site[pair[1]], pair))
 
     def _record_outcome(self, voter: NodeId, spare: NodeId, names: dict[str, str]) -> None:
         voters, self._replacing = self._raft.membership.voters, None
@@ -167,6 +179,10 @@ class Autopilot:
         except (ChangeRefused, Busy):
             return False
         return True
+
+
+def _swap(voter: NodeId, spare: NodeId) -> list[Change]:
+    return [Change(ChangeKind.VOTER, spare), Change(ChangeKind.LEARNER, voter)]
 
 
 def _lasting(since_ns: dict[NodeId, int], duration_ms: int, now_ns: int) -> list[NodeId]:

@@ -21,7 +21,7 @@ An item is an array of its class's tag and its fields. Apart from those of raft/
         A follower passes a request of its api about the members to the leader. `request` is unique per sending process.
         `is_retry` means that it was sent before, perhaps to another leader, and may have been executed. A leader
         refuses an unknown operation. With the operation "report", a follower reports how fit it is to lead, and expects
-        no reply (consensus/fitness.py).
+        no reply (consensus/fitness.py). With "unreached", it lists its broken links (members/connectivity.py).
     [ADMIN_ANSWER, request, ok, document or [code, message]]
     [NOTICE, instance_id, index, reason, message]
         This node ignores your process `instance_id`, for this reason, as of the committed membership at `index`.
