@@ -47,9 +47,9 @@ class Administrator:
             membership = self._world.rng.choice(leaders).raft.membership
             origin = self._world.rng.choice(alive)
             if self._world.chance(0.3):
-                self._submit(origin, "transfer", self._world.rng.choice([NOBODY, *membership.nodes]))
+                self.submit(origin, "transfer", self._world.rng.choice([NOBODY, *membership.nodes]))
             elif (changes := self._random_changes(membership, leaders[0].id)) and self._world.chance(0.6):
-                self._submit(origin, "change", [self._fields(change) for change in changes])
+                self.submit(origin, "change", [self._fields(change) for change in changes])
                 if self._world.chance(_PARTITION_CHANCE):
                     self._partition_leader(leaders[0])
             elif changes and all(what in _KINDS for what, _ in changes):
@@ -76,7 +76,7 @@ class Administrator:
         delay_ns = self._world.between_ms(0.0, 40.0)
         self._world.after(delay_ns, self._target.nemesis.part, side)
 
-    def _submit(self, member: Member, operation: str, argument: Any) -> None:
+    def submit(self, member: Member, operation: str, argument: Any) -> None:
         self._world.note(f"n{member.id} is asked for a {operation}: {argument}")
 
         def done(outcome: str, answer: Any) -> None:
@@ -118,7 +118,7 @@ class Administrator:
         for leader in leaders:
             for node in leader.raft.membership.nodes:
                 if self._target.members[node].is_lost:
-                    self._submit(leader, "change", [self._fields(("remove", node))])
+                    self.submit(leader, "change", [self._fields(("remove", node))])
                     break
         self._world.after(self._world.around_ms(300), self.remove_the_lost)
 

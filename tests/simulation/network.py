@@ -11,8 +11,9 @@ from typing import Any, Protocol
 
 from tests.simulation.plan import LATE_MS_MAX, Plan
 from tests.simulation.world import World
+from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.peers.addresses import PeerAddresses
-from vaultdb.consensus.peers.format import Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement
+from vaultdb.consensus.peers.format import Admin, Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement
 from vaultdb.raft.messages import KINDS, NodeId, TimeoutNow
 
 Link = tuple[NodeId, NodeId]
@@ -56,6 +57,11 @@ class Network:
         self._plan = plan
         self.endpoints: dict[NodeId, Endpoint] = {}
         self.blocked: set[Link] = set()
+        self._wrong_names: dict[Link, NodeId | None] = {}
+        """For each link whose source cannot resolve the destination properly, the node that it reaches, if any."""
+        self._misdirected: set[Link] = set()
+        """The connections that have reached another node. Its reply ends them, as in consensus/peers/bus.py."""
+        self.reports_links = plan.reports_links
         self.is_hostile = True
         self._epochs: dict[Link, int] = {}
         """A counter per link, which is incremented when its connection breaks, so that the frames in flight are
@@ -113,6 +119,24 @@ class Network:
 
     def heal_links(self) -> None:
         self.unblock(list(self.blocked))
+        for link in sorted(self._wrong_names):
+            self._resolve(link)
+
+    def misresolve(self, link: Link, stranger: NodeId | None, duration_ns: int) -> None:
+        """For a while, make new connections of `link` reach `stranger` instead, or fail if that is None."""
+        self._world.note(f"n{link[0]} resolves the name of n{link[1]} to the address of {stranger}")
+        self._wrong_names[link] = stranger
+        self._world.after(duration_ns, self._resolve, link)
+
+    def _resolve(self, link: Link) -> None:
+        self._wrong_names.pop(link, None)
+        self.connect_soon(link)
+
+    def _identify(self, link: Link) -> None:
+        if link in self._misdirected:
+            if link in self._wrong_names:
+                self._wrong_names[link] = None
+            self.break_connection(link)
 
     def break_connection(self, link: Link) -> None:
         """Drop the frames in flight on the connection, and notify the sender."""
@@ -148,7 +172,13 @@ class Network:
         src, dst = (self.endpoints[node] for node in link)
         if not src.is_up or src.incarnation != incarnation or dst.id in src.connected or dst.id not in src.wanted:
             return
-        if not dst.is_up or self._is_blocked(link):
+        self._misdirected.discard(link)
+        if link in self._wrong_names:
+            if self._wrong_names[link] is None:
+                return  # the connection is retried when the name resolves
+            self._misdirected.add(link)
+            self._world.after(self._delay_ns() + self._delay_ns(), self._identify, link)
+        elif not dst.is_up or self._is_blocked(link):
             return  # the connection is retried when the node starts or the link is unblocked
         src.connected.add(dst.id)
         src.connection_changed(dst.id, connected=True)
@@ -160,6 +190,9 @@ class Network:
 
     def transmit(self, link: Link, sender: Sender, items: Sequence[PeerItem]) -> None:
         """Send `items` in one frame. If the network is not FIFO, Raft messages are sent separately."""
+        if link in self._misdirected:
+            self._record("lost", link, items)
+            return
         if self._plan.is_fifo or not self.is_hostile:
             self._send_in_order(link, sender, items)
             return
@@ -276,6 +309,8 @@ class SimulatedPeers:
             self._network.connect_soon((me.id, peer))
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
+        if type(item) is Admin and item.operation == UNREACHED and not self._network.reports_links:
+            return
         self._on_send(peer, item)
         if peer in self._me.connected:
             self._outgoing.setdefault(peer, []).append(item)

@@ -15,6 +15,8 @@ READ_PATH_SEEDS = 2_000_000
 """From this seed on, the nodes run the real gateway, state machine and cache (read_path)."""
 STANDBY_SEEDS = 3_000_000
 """From this seed on, the models are used again, and the cluster has sites, spares and leader priorities."""
+LINK_SEEDS = 4_000_000
+"""From this seed on, addresses are also exchanged, names resolve late, and single links break."""
 
 
 @dataclass(frozen=True)
@@ -80,6 +82,8 @@ class Plan:
     promotion_lag: int
     read_leases: bool = False
     queued_bursts: bool = False
+    reports_links: bool = False
+    """If false, followers do not tell the leader of their broken links, as in older releases."""
 
     @property
     def shares_leases(self) -> bool:

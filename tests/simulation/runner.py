@@ -18,7 +18,8 @@ from bench.harness.results import CampaignResult
 from tests.simulation import rendering
 from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
-from tests.simulation.plan import READ_PATH_SEEDS, STANDBY_SEEDS
+from tests.simulation.links import LinkCluster
+from tests.simulation.plan import LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
 from tests.simulation.read_path.cluster import ReadPathCluster
 from tests.simulation.standby import StandbyCluster
 from tests.simulation.world import TRACE_LINES
@@ -71,7 +72,7 @@ def run_seed(seed: int, **options: Any) -> Cluster:
 
 def _cluster_of(seed: int, **options: Any) -> Cluster:
     if seed >= STANDBY_SEEDS:
-        return StandbyCluster(seed, **options)
+        return (LinkCluster if seed >= LINK_SEEDS else StandbyCluster)(seed, **options)
     return (ReadPathCluster if seed >= READ_PATH_SEEDS else Cluster)(seed, **options)
 
 

@@ -38,11 +38,14 @@ class StandbyCluster(Cluster):
             plan, nodes=plan.nodes + 3, spares=0, safety_ms=15_000, fault_ms=1_500.0, change_ms=5_000.0,
             clients=3, think_ms=100.0, promotion_lag=20, loses_disks=False,
         )  # fmt: skip
-        super().__init__(seed, plan=plan, **options)
+        super().__init__(seed, plan=self._adjusted(plan), **options)
         self._counts = Counter[str]()
         self._heard_ns: dict[tuple[int, NodeId], int] = {}
         """When the leader of each term last considered each peer alive, or else when it was elected."""
         self._checked: set[tuple[int, int]] = set()
+
+    def _adjusted(self, plan: Plan) -> Plan:
+        return plan
 
     def _config(self, joining: NodeId | None) -> Config:
         return replace(super()._config(joining), cluster=SETTINGS, placement=self._placement)

@@ -15,7 +15,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
-from tests.simulation.plan import QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
+from tests.simulation.plan import LINK_SEEDS, QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
@@ -219,3 +219,24 @@ def test_planted_bugs_of_the_autopilot_are_found(monkeypatch, name, bug, violati
     monkeypatch.setattr(f"vaultdb.consensus.members.autopilot.{name}", bug)
     with pytest.raises(SimulationFailed, match=violation):
         all(map(run_seed, range(STANDBY_SEEDS, STANDBY_SEEDS + 100)))
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 16, marks=pytest.mark.long)])
+def test_wrong_names_and_broken_links_violate_no_promise(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(LINK_SEEDS + seed).figures())
+    faults = ("fault_exchange_addresses", "fault_resolve_late", "fault_break_link")
+    assert min(figures[name] for name in (*faults, "moves_despite_broken_links")) >= seeds // 2
+
+
+@pytest.mark.long
+@pytest.mark.sources
+@pytest.mark.parametrize(
+    ("name", "violation"),
+    [("weakens", "although the links"), ("check_transfer", "cannot reach"), ("unreached_voters", "cannot reach")],
+)
+def test_decisions_that_ignore_broken_links_are_found(monkeypatch, name, violation):
+    monkeypatch.setattr(f"vaultdb.consensus.members.connectivity.Connectivity.{name}", lambda *_: ())
+    with pytest.raises(SimulationFailed, match=violation):
+        all(map(run_seed, range(LINK_SEEDS, LINK_SEEDS + 100)))
