@@ -9,6 +9,7 @@ from vaultdb.kv import rows
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.store import Store, root_of
+from vaultdb.kv.turns import HASH_BYTES
 
 _ALL = 1 << 40
 
@@ -34,7 +35,10 @@ def page_faults(store: Store) -> list[str]:
         live.update(_reachable(pages, root[:ID_BYTES], unpack_page(root[ID_BYTES:])[0]))
         if has_pages(root) and owners.get(key) != root[:ID_BYTES]:
             faults.append(f"the collection {key!r} has no owner row")
-    garbage = scheduled(rows.GARBAGE)
+    keyed = scheduled(rows.KEYED_GARBAGE)
+    if keyed.keys() != rows_with(rows.keyed_garbage(b"")).keys():
+        faults.append("the garbage and its index by key disagree")
+    garbage = scheduled(rows.GARBAGE) | {name[HASH_BYTES:]: note for name, note in keyed.items()}
     overwritten = [collection for key, collection in owners.items() if not roots.get(key, b"").startswith(collection)]
     prefixes = (*overwritten, *scheduled(rows.RESERVATIONS), *garbage)
     doomed = {address for address in pages if address.startswith(prefixes)}

@@ -257,7 +257,7 @@ class Replicas(RuleBasedStateMachine):
         if self.expires_at_once:
             lowest = self.model.next_due()
             assert due_ms <= lowest if lowest and due_ms else not lowest
-            is_collecting = any(row.startswith(b"\x03g") for row in self.eager.store.bookkeeping)
+            is_collecting = any(row.startswith((b"\x03g", b"\x03h")) for row in self.eager.store.bookkeeping)
             assert is_collecting or not 0 < due_ms <= self.eager.machine.clock_ms, "everything that was due is gone"
 
     @invariant()

@@ -12,7 +12,7 @@ from vaultdb.kv import rows
 from vaultdb.kv.state import ReplicatedState
 
 _LIFETIMES = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
-_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.UPLOADS)
+_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.KEYED_GARBAGE, rows.UPLOADS)
 
 
 class DeadlineEntry(NamedTuple):
@@ -83,13 +83,12 @@ class DeadlineIndex:
         # Start at the cached first row, not at 0, to avoid skipping over removed rows that are not compacted yet.
         start = self._first_rows.get(kind, rows.expiry(kind, 0, b""))
         found = self._state.rows_in(start, rows.expiry(kind, until_ms + 1, b""), limit)
+        if found:
+            self._first_rows[kind] = found[0][0]
         return [_parse_entry(kind, key, note) for key, note in found]
 
     def _refresh_first_row(self, kind: bytes) -> None:
-        first = self._first(kind, 1)
-        if first:
-            self._first_rows[kind] = rows.expiry(kind, first[0].deadline_ms, first[0].name)
-        else:
+        if not self._first(kind, 1):
             self._first_rows.pop(kind, None)
 
 

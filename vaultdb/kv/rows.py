@@ -10,6 +10,7 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "b" key                           deadline, lease (one of them is 0): identifies the key's index row
     0x02 "c" letter                        the number of "k", "l" or "s" rows. A "k" with a large answer counts more
     0x02 "cj"                              the number of large transactions that have been joined
+    0x02 "h" key hash, address or prefix   the deadline and the value of its 0x03 "h" row
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
     0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
@@ -18,7 +19,8 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "p" collection name               a page (kv/pages.py)
     0x02 "q"                               for each ticket in the waiting line (kv/turns.py): instance id, number,
                                            deadline, length of its turn in ms (4), size (4) and hashes of its keys
-    0x02 "r" collection stamp              deadline, number of pages: the reservation of a staged change
+    0x02 "r" collection stamp              deadline, number of pages: the reservation of a staged change. Since
+                                           version 8, the hash of its key (4 bytes) follows
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
@@ -29,6 +31,8 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
                                            (data), "k", "l", "o", "r", "s" or "u", may be due at the deadline
     0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues
+    0x03 "h" deadline key hash, address    the same since version 8, with the hash of the key that had the pages
+             or prefix
     =====================================  ===========================================================================
 
 Deadlines and times of use are in ms of log time. An answer is [outcome, revision, count, body], where the body of a
@@ -71,6 +75,7 @@ DATA = b"d"
 OWNERS = b"o"
 RESERVATIONS = b"r"
 GARBAGE = b"g"
+KEYED_GARBAGE = b"h"
 UPLOADS = b"u"
 JOINS = b"j"
 PAGES = b"\x02p"
@@ -172,6 +177,11 @@ def tape(prefix: bytes) -> bytes:
 def owner(key: bytes) -> bytes:
     """Return the storage key of the record that names the collection whose pages belong to `key`."""
     return b"\x02o" + key
+
+
+def keyed_garbage(name: bytes) -> bytes:
+    """Return the storage key of the record by which a purge finds garbage. `name` begins with the hash of a key."""
+    return b"\x02h" + name
 
 
 def page(address: bytes) -> bytes:
