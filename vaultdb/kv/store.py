@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -70,6 +70,16 @@ EVENT_BOUND: Final = 4
 def bound_keys(event: Sequence[Any]) -> set[bytes]:
     """Return the keys that an event has written with a TTL or lease."""
     return {event[EVENT_CHANGES][2 * number] for numbers in event[EVENT_BOUND:] for number in numbers}
+
+
+def split_changes(flat: list[Any], part_bytes: int) -> Iterator[list[Any]]:
+    """Split the changes of an event into parts. Each ends with the key and value that reach `part_bytes`."""
+    begin = size_bytes = 0
+    for end in range(2, len(flat) + 1, 2):
+        size_bytes += len(flat[end - 2]) + len(flat[end - 1] or b"")
+        if size_bytes >= part_bytes or end == len(flat):
+            yield flat[begin:end]
+            begin, size_bytes = end, 0
 
 
 def is_expiry(author: Author | None) -> bool:

@@ -42,6 +42,7 @@ from vaultdb.runtime.slices import QUOTA_NS, Scheduler, Slice
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import ResultSender
+from vaultdb.storage.apply.stalls import StallGuard
 from vaultdb.storage.apply.throttle import WriteThrottle
 from vaultdb.storage.background import BackgroundWork
 from vaultdb.storage.counters import StorageCounters
@@ -164,7 +165,8 @@ class StorageProcess:
         self._engine = engine
         self._cache = ValueCache(node.config.cache_bytes, cache_memory)
         store = CachedStore(engine, self._cache, heartbeat, applied)
-        self._machine = StateMachine(store)
+        self._stall = StallGuard(heartbeat, applied)
+        self._machine = StateMachine(store, self._stall.begin)
         self._publish_command_version = publish_command_version
         publish_command_version(self._machine.in_use.commands)
         self._counters = StorageCounters()
@@ -215,6 +217,7 @@ class StorageProcess:
             counters=self._counters,
             reply=self._reply,
             scheduler=self._scheduler,
+            stall=self._stall,
             first_view=1 + int.from_bytes(os.urandom(7), "big"),
             pinned_bytes_max=_PINNED_MEMTABLES_MAX * settings.memtable_bytes,
             has_free_space=self._disk_space.has_free_space,
@@ -314,6 +317,7 @@ class StorageProcess:
 
     def close(self) -> None:
         """Close all components that use the engine. This is also safe after an error."""
+        self._stall.end()
         self._checkpoints.close()
         self._flusher.abandon()
         self._compaction.close()
@@ -359,6 +363,8 @@ class StorageProcess:
                 self._resubscribe_after_gap(entries.first_index, self._machine.applied_index + 1)
         is_at_hash_point = self._applier.is_at_hash_point
         results = self._write_applied()
+        if self._stall.ended is not None:
+            self._stall.end()
         if results is None:
             return False
         now_ns = monotonic_ns()

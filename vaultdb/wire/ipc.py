@@ -303,6 +303,8 @@ class PollChanges(Numbered, tag=24):
     from_revision: int
     bytes_max: int
     deadline_ns: int
+    part: int | None = None
+    """If set, the reply has only this part of a large revision, or no event after its last part."""
 
 
 class Changes(Numbered, tag=25):
@@ -312,7 +314,9 @@ class Changes(Numbered, tag=25):
     oldest: int
     """The first revision whose event is stored. If it is above `from_revision`, no events are sent."""
     events: list[Any]
-    """Consecutive events (kv/store.py). The first may exceed `bytes_max`."""
+    """Consecutive events (kv/store.py). The first may exceed `bytes_max`. If there are none although `from_revision` is
+    stored, that revision is large, and must be requested in parts.
+    """
 
 
 class HistoryQuery(StateQuery, tag=26):

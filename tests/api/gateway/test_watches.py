@@ -779,8 +779,8 @@ def test_history_pages_are_discarded_if_a_purge_may_have_been_missed() -> None:
             page = await history.page(1)
             assert page is not None
             assert page.events, "kept"
-        assert await history.fetch(10) == (90, 80, [], False)
-        assert await history.page(1) == (90, 80, [], False)
+        assert await history.fetch(10) == (90, 80, [], False, False)
+        assert await history.page(1) == (90, 80, [], False, False)
 
     asyncio.run(scenario())
 

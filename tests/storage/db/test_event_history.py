@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,9 +17,13 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
+from vaultdb.kv.store import bound_keys
+from vaultdb.storage.db import event_history
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.event_history import ROW_BYTES_MAX
-from vaultdb.storage.db.layout import FORMAT_VERSION, HISTORY, HISTORY_END, HISTORY_KEY
+from vaultdb.storage.db.layout import FORMAT_VERSION, HISTORY, HISTORY_END, HISTORY_KEY, history_key, history_revision
+from vaultdb.storage.db.purge import PurgeRequest
+from vaultdb.wire.codec import unpack
 
 NO_BOUND = 1 << 40
 
@@ -340,3 +345,58 @@ def test_history_metadata_of_the_wrong_size_is_corruption(tmp_path: Path) -> Non
     engine.close()
     with pytest.raises(CorruptData, match="history metadata has 5 bytes instead of 24"):
         open_engine(tmp_path / "db")
+
+
+@pytest.fixture
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(event_history, "ROW_BYTES_MAX", 1_000)
+    monkeypatch.setattr(limits, "LARGE_REVISION_BYTES", 2_000)
+    monkeypatch.setattr(limits, "LARGE_HISTORY_BYTES_MAX", 25_000)
+
+
+LARGE = [part for number in range(100) for part in (b"%03d" % number, b"%03d" % number * 32)]
+
+
+def write_large(engine: Engine, *rest: Any) -> None:
+    index, before, _ = engine.position()
+    engine.write({}, AppliedPosition(index + 1, before + 1, 0), events=[(before + 1, 0, LARGE, *rest)])
+
+
+def joined(engine: Engine, revision: int) -> list[bytes]:
+    parts = [event for part in range(20) for event in engine.history.read_part(revision, part)]
+    return [item for part in parts for item in part[2]]
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_a_large_revision_is_stored_and_read_in_parts(engine: Engine) -> None:
+    write(engine, 2)
+    write_large(engine, "alice", [0, 57, 99])
+    write_large(engine)
+    write(engine, 2)
+    assert [[event[0] for event in engine.history.read(first, NO_BOUND)] for first in (1, 3, 4, 5)] == [
+        [1, 2], [], [], [5, 6],
+    ]  # fmt: skip
+    assert joined(engine, 3) == joined(engine, 4) == LARGE
+    stored = [row for _, row in engine.iterate(history_key(3), history_key(4))]
+    assert max(map(len, stored)) < 1_200
+    assert {unpack(row)[0][3] for row in stored} == {"alice"}
+    assert {key for row in stored for key in bound_keys(unpack(row)[0])} == {b"000", b"057", b"099"}
+    engine.history.erase(list(engine.iterate(HISTORY, HISTORY_END)), PurgeRequest(b"057", 6, 4))
+    assert (joined(engine, 3), joined(engine, 4)) == (LARGE[:114] + LARGE[116:], LARGE)
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_large_revisions_displace_others_only_beyond_their_allowance(tmp_path: Path) -> None:
+    oldest = []
+    for _ in range(5):
+        with contextlib.closing(Engine(tmp_path / "db", settings())) as engine:
+            engine.history._bytes_max = 1_000
+            write_large(engine)
+            write(engine, 1)
+            engine.flush()
+            stored = [*engine.iterate(HISTORY, HISTORY_END)]
+            extent = engine.history.extent
+            assert extent == (history_revision(stored[0][0]), sum(len(key + row) for key, row in stored), len(stored))
+            assert joined(engine, extent.oldest | 1) == LARGE
+            oldest.append(extent.oldest)
+    assert oldest == [1, 1, 2, 4, 6]

@@ -15,6 +15,7 @@ from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
+from vaultdb.storage.db import event_history
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import DATA, HISTORY_END, history_key
@@ -115,9 +116,12 @@ def fill(harness: HistoryHarness, source: random.Random, revisions: int) -> None
         )
 
 
-@pytest.fixture(params=[1_000_000, 40], ids=["whole", "trimmed"])
+@pytest.fixture(params=[1_000_000, 40, 1_000], ids=["whole", "trimmed", "in parts"])
 def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HistoryHarness]:
     monkeypatch.setattr(limits, "STEP_ROWS", 3)
+    if request.param == 1_000:
+        monkeypatch.setattr(limits, "LARGE_REVISION_BYTES", 50)
+        monkeypatch.setattr(event_history, "ROW_BYTES_MAX", 1)
     engine = Engine(tmp_path / "db", settings(revisions=request.param))
     harness = HistoryHarness(engine)
     fill(harness, random.Random(request.param), 120)
@@ -141,7 +145,11 @@ def check_state(harness: HistoryHarness, key: bytes, revision: int, state: Any) 
 
 
 def _changes(harness: HistoryHarness, key: bytes, revision: int) -> bool:
-    return any(key in event[2][::2] for event in harness.engine.history.read(revision, 1))
+    history = harness.engine.history
+    events = history.read(revision, 1) or [
+        one for part in range(len(KEYS)) for one in history.read_part(revision, part)
+    ]
+    return any(key in event[2][::2] for event in events)
 
 
 @pytest.mark.repeats("filled")

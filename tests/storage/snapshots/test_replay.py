@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
+from tests.kv.test_pieces import in_pieces
 from tests.storage.databases import SMALL, entry
 from vaultdb import limits, versions
 from vaultdb.errors import CorruptData
-from vaultdb.kv import commands
+from vaultdb.kv import commands, rows
 from vaultdb.storage.snapshots.replay import Replay, Until
 from vaultdb.wire.codec import pack, unpack
 
@@ -85,3 +86,15 @@ def test_a_long_log_of_few_keys_is_not_held_in_memory(tmp_path: Path) -> None:
     with contextlib.closing(Replay(tmp_path, SMALL)) as replay:
         replay.run(enumerate([entry(put(b"a", bytes(limits.ENTRY_BATCH_BYTES // 4)))] * 10, 1), batches.append)
     assert batches == [4, 4, 2]
+
+
+@pytest.mark.parametrize("index", range(2, 7))
+def test_a_restore_between_any_two_pieces_has_all_of_the_transaction_or_nothing(tmp_path: Path, index: int) -> None:
+    log = [LOG[0], *map(entry, in_pieces())]
+    expected = b"12--" if index == len(log) else b"----"
+    for name, following, values in (("resumed", log[index:], b"12--"), ("ended", [entry(stamp_ms=10**6)], expected)):
+        assert replayed(tmp_path / name, Until(index=index), enumerate(log, 1))[3] == expected
+        with contextlib.closing(Replay(tmp_path / name, SMALL)) as replay:
+            replay.run(enumerate(following, index + 1))
+            assert b"".join(b"-" if found is None else found[0] for found in replay.engine.read(KEYS)) == values
+            assert replay.engine.rows_in(rows.upload(b""), rows.PIECES_END, 1) == []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol
 
 from vaultdb import limits
@@ -47,6 +47,8 @@ class ChangesReply(NamedTuple):
     events: list[ChangeEvent]
     purges: bool = False
     """Whether one of the events purged a key. Cached events may then contain purged values, and must be dropped."""
+    is_large: bool = False
+    """Whether the only event is a large revision, which was fetched in parts."""
 
 
 class WatchEncoder(Protocol):
@@ -55,6 +57,12 @@ class WatchEncoder(Protocol):
     @property
     def change_body(self) -> EncodeBody:
         """The function that encodes the part of a change that is the same for all watches of a range."""
+        ...
+
+    def change_body_parts(
+        self, clock_ms: int, parts: Iterable[list[bytes | None]], keys_only: bool, by: Author | None
+    ) -> Iterator[bytes]:
+        """Encode the same bytes as `change_body` gradually, from consecutive parts of the keys and values."""
         ...
 
     def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...

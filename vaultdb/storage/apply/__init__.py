@@ -5,5 +5,6 @@ Its modules are:
     entries     decodes log entries
     applier     runs them through the state machine, and writes them in batches
     results     sends the results to the api
+    stalls      keeps a large transaction from causing timeouts and restarts
     throttle    pauses or slows writes when RocksDB falls behind
 """

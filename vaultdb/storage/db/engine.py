@@ -39,6 +39,7 @@ from vaultdb.storage.db.layout import (
     FORMATS_READ,
     HEADER_BYTES,
     HISTORY_EXTENT,
+    HISTORY_EXTENT_WITH_PARTS,
     HISTORY_KEY,
     POSITION,
     POSITION_KEY,
@@ -210,7 +211,9 @@ class Engine:
                 put(DATA + key, header + versioned[VALUE_FIELD])
             else:
                 put(DATA + key, encode(versioned))
-        history_update = self._history.prepare(events, self._position.revision, position.revision)
+        history_update = self._history.prepare(
+            events, self._position.revision, position.revision, batch.size_in_bytes()
+        )
         retention_update = None
         if self._retention.prefixes or limits.RETENTION_KEY in changes:
             retention_update = self._retention.prepare(changes, events, position.revision)
@@ -535,7 +538,7 @@ class Engine:
     def _load_history(self, path: Path, settings: StorageSettings) -> EventHistory:
         with self._translate_errors:
             stored = self._db.get(HISTORY_KEY)
-        if stored is not None and len(stored) != HISTORY_EXTENT.size:
+        if stored is not None and len(stored) not in (HISTORY_EXTENT.size, HISTORY_EXTENT_WITH_PARTS.size):
             raise CorruptData(
                 f"the database {path} is damaged: its history metadata has {len(stored)} bytes"
                 f" instead of {HISTORY_EXTENT.size}"

@@ -6,7 +6,8 @@
     0x00  meta          "format"                      version, 4 bytes; or the formats in use (kv/rows.py)
     0x00  meta          "position"                    applied index, revision, clock in ms, 8 bytes each
     0x00  meta          "history"                     oldest stored revision, total size of the history rows, their
-                                                      number, 8 bytes each; missing while there is no history
+                                                      number, 8 bytes each; missing while there is no history. If it has
+                                                      parts, their total size follows, 8 bytes
     0x00  meta          "kept"                        number of rows of the kinds 0x05 and 0x06, and their total size, 8
                                                       bytes each; missing while there are none
     0x00  meta          "complete"                    msgpack {prefix: revision | nil} of the retention rules. From that
@@ -29,6 +30,8 @@
     0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases, pages
     0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
+    0x04  history part  a revision, 8 bytes; the      msgpack [event] with some of the changes of a large revision
+                        part's number, 2 bytes        (command format 8)
     0x05  retained      the key, with 0x00 escaped    msgpack [clock_ms, value | nil], followed by the event's author if
           change        as 0x00 0x01; 0x00 0x00; the  it has one, or by author | nil and true if the value has a TTL or
                         complement of the revision,   lease. nil alone: the key's state is unknown from this revision
@@ -88,6 +91,7 @@ PURGE_RECORDS = b"\x00purged"
 FORMAT = struct.Struct(">I")
 POSITION = struct.Struct(">QQQ")
 HISTORY_EXTENT = struct.Struct(">QQQ")
+HISTORY_EXTENT_WITH_PARTS = struct.Struct(">QQQQ")
 RETAINED_EXTENT = struct.Struct(">QQ")
 INDEXED = struct.Struct(">QQQ")
 
@@ -117,6 +121,19 @@ def data_range(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 
 def history_key(first_revision: int) -> bytes:
     return HISTORY + first_revision.to_bytes(8, "big")
+
+
+def history_part_key(revision: int, part: int) -> bytes:
+    return history_key(revision) + part.to_bytes(2, "big")
+
+
+def history_revision(key: bytes) -> int:
+    """Return the first revision in the history record with this key."""
+    return int.from_bytes(key[len(HISTORY) : len(HISTORY) + _NUMBER_BYTES], "big")
+
+
+def is_history_part(key: bytes) -> bool:
+    return len(key) > len(HISTORY) + _NUMBER_BYTES
 
 
 def retained_start(key: bytes) -> bytes:

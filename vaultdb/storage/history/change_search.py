@@ -18,7 +18,7 @@ from vaultdb.kv.store import Author
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView, key_after
-from vaultdb.storage.db.layout import HISTORY, history_key
+from vaultdb.storage.db.layout import history_key, history_revision
 from vaultdb.storage.db.retention import ROW_WEIGHT
 from vaultdb.storage.history.key_history import KeyHistory, retained_changes
 from vaultdb.storage.history.search import RecordedTimes, common_prefix
@@ -119,11 +119,11 @@ class ChangeSearch:
         start, end, prefix = self._start, self._end, common_prefix(self._start, self._end)
         high = history_key(self._until + 1)
         row = self._view.last(history_key(self.oldest), history_key(first + 1)) if first <= self._until else None
-        low, ended = (high, True) if row is None else (row[0], False)
+        low, ended = (high, True) if row is None else (history_key(history_revision(row[0])), False)
         while not ended:
             rows, ended = self._view.take(low, high, limits.STEP_ROWS, limits.STEP_BYTES)
             for row_key, packed in rows:
-                yield _Examined(max(first, int.from_bytes(row_key[len(HISTORY) :], "big")), len(packed), [])
+                yield _Examined(max(first, history_revision(row_key)), len(packed), [])
                 for revision, clock_ms, flat, *author in unpack(packed) if prefix in packed else ():
                     if first <= revision <= self._until:
                         pairs = [

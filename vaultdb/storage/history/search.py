@@ -18,7 +18,7 @@ from vaultdb.kv.machine import Versioned
 from vaultdb.kv.store import EVENT_BOUND, REVISION_FIELD, VALUE_FIELD, Author, bound_keys, is_expiry
 from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView
-from vaultdb.storage.db.layout import HISTORY, history_key
+from vaultdb.storage.db.layout import history_key, history_part_key, history_revision
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import KeyState, SearchResult
 from vaultdb.wire.ipc import HistoryQuery
@@ -67,7 +67,8 @@ class _ChangeCursor:
         rows, ended = self._view.take(self._low, self._high, limits.STEP_ROWS, limits.STEP_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
-            self.reached = int.from_bytes(self._high[len(HISTORY) :], "big")
+            first = history_revision(self._high)
+            self.reached = first + 1 if self._high > history_part_key(first, 0) else first
         start, end, until = self._start, self.end, self._until
         changes: list[_Change] = []
         for _, packed in rows:

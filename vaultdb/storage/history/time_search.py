@@ -8,7 +8,7 @@ from vaultdb import limits
 from vaultdb.kv.store import EVENT_CLOCK_MS
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
-from vaultdb.storage.db.layout import HISTORY, history_key
+from vaultdb.storage.db.layout import history_key, history_revision
 from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
 from vaultdb.storage.history import clock_steps
 from vaultdb.storage.history.key_history import KeyHistory, RestoreGap, retained_changes
@@ -135,6 +135,5 @@ class TimeSearch:
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))
         assert found is not None, "the event history must not have gaps"
         key, packed = found
-        first = int.from_bytes(key[len(HISTORY) :], "big")
-        clock_ms: int = unpack(packed)[revision - first][EVENT_CLOCK_MS]
+        clock_ms: int = unpack(packed)[revision - history_revision(key)][EVENT_CLOCK_MS]
         return clock_ms

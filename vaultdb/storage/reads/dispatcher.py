@@ -7,6 +7,7 @@ from functools import partial
 
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime.slices import Scheduler
+from vaultdb.storage.apply.stalls import StallGuard
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
@@ -40,11 +41,13 @@ class ReadDispatcher:
         first_view: int,
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
+        stall: StallGuard | None = None,
     ) -> None:
         """A paginated scan keeps a snapshot of the database open. These snapshots are numbered from `first_view`, may
         keep about `pinned_bytes_max` of memtables in memory, and are dropped while `has_free_space` returns False.
         """
         self._machine = machine
+        self._stall = stall or StallGuard()
         self._store = store
         self._reply = reply
         self._history = engine.history
@@ -103,17 +106,19 @@ class ReadDispatcher:
 
     def answer_ready(self, now_ns: int) -> None:
         """Answer the requests that waited for the entries that were just written."""
-        for request in self._waiting.pop_ready(self._machine.applied_index, self._machine.revision, now_ns):
-            self._begin(request, now_ns)
+        clock_ns = now_ns if now_ns >= self._stall.until_ns else self._stall.timeout_clock_ns(now_ns)
+        for request in self._waiting.pop_ready(self._machine.applied_index, self._machine.revision, clock_ns):
+            self._begin(request, clock_ns)
         self._polls.advance(now_ns)
 
     def advance(self, now_ns: int) -> None:
         """Drop what has expired, and queue a job for each kind of long request that has work. Call this before each
         slice of the scheduler.
         """
+        self._polls.advance(now_ns)
+        now_ns = self._stall.timeout_clock_ns(now_ns)
         self._now_ns, self.has_new_work = now_ns, False
         self._waiting.sweep(now_ns)
-        self._polls.advance(now_ns)
         self._scans.sweep(now_ns)
         self._history_reader.sweep(now_ns)
         for name, reader, job in self._jobs:
@@ -138,7 +143,7 @@ class ReadDispatcher:
 
     def _begin_or_wait(self, request: ipc.StateQuery, now_ns: int) -> None:
         machine = self._machine
-        if request.deadline_ns <= now_ns:
+        if request.deadline_ns <= now_ns and request.deadline_ns <= self._stall.timeout_clock_ns(now_ns):
             self._counters.reads_expired_total += 1
         elif request.min_index <= machine.applied_index and request.min_revision <= machine.revision:
             self._begin(request, now_ns)

@@ -65,7 +65,10 @@ class HistoryPolls:
         revision, oldest = self._machine.revision, self._engine.history.extent.oldest
         events: list[list[Any]] = []
         if oldest <= poll.from_revision <= revision:
-            bytes_max = min(poll.bytes_max, ROW_BYTES_MAX)
-            events = self._engine.history.read(poll.from_revision, bytes_max, self._engine.purges)
+            history, purges = self._engine.history, self._engine.purges
+            if poll.part is None:
+                events = history.read(poll.from_revision, min(poll.bytes_max, ROW_BYTES_MAX), purges)
+            else:
+                events = history.read_part(poll.from_revision, poll.part, purges)
         self._events_total += len(events)
         self._reply(ipc.Changes(poll.instance_id, poll.batch, revision, oldest, events))

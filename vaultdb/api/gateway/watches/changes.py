@@ -16,6 +16,7 @@ from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
+from vaultdb.kv.pages import MARKER
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
@@ -42,6 +43,8 @@ class ChangeReader:
     def __init__(self, storage: IpcChannel) -> None:
         self._storage = storage
         self._pages: deque[ChangesReply] = deque(maxlen=PAGES_KEPT)
+        self._large: tuple[int, asyncio.Task[ChangesReply | None]] | None = None
+        """The large revision that was last requested for watches, and the task that fetches it for all of them."""
         self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
         self._retained_slots = asyncio.Semaphore(FETCHES_MAX)
         self._in_flight: set[IpcQuery[Any]] = set()
@@ -53,18 +56,54 @@ class ChangeReader:
 
         The reply has no events if nothing changed, or if they were discarded, in which case `oldest` is above
         `from_revision`. An event's keys are in the order in which they were written. With `for_watches` they are
-        sorted, so that the keys of a watched range are adjacent.
+        sorted, so that the keys of a watched range are adjacent. Without it, the values of a large revision are left
+        empty, apart from messages and the summaries of collections.
         """
-        deadline_ns = deadline_after_ms(WAIT_MS)
-        request = partial(ipc.PollChanges, from_revision=from_revision, bytes_max=PAGE_BYTES, deadline_ns=deadline_ns)
-        changes: ipc.Changes | None = await self._query(request)
+        changes = await self._poll(from_revision)
         if changes is None:
             return None
+        if not changes.events and changes.oldest <= from_revision <= changes.revision:
+            return await (self._fetch_shared(from_revision) if for_watches else self._fetch_parts(from_revision, False))
         purges = any(limits.PURGE_KEY in event[EVENT_CHANGES] for event in changes.events)
         if purges or changes.oldest > from_revision:
-            self._pages.clear()  # a purge may also be among the changes that are no longer kept
+            self.clear_cache()  # a purge may also be among the changes that are no longer kept
         events = [_without_internal_keys(event, for_watches) for event in changes.events]
         return ChangesReply(changes.revision, changes.oldest, events, purges)
+
+    async def _poll(self, from_revision: int, part: int | None = None) -> ipc.Changes | None:
+        deadline_ns = deadline_after_ms(WAIT_MS)
+        changes: ipc.Changes | None = await self._query(
+            partial(
+                ipc.PollChanges, from_revision=from_revision, bytes_max=PAGE_BYTES, deadline_ns=deadline_ns, part=part
+            )
+        )
+        return changes
+
+    async def _fetch_shared(self, revision: int) -> ChangesReply | None:
+        """Fetch a large revision for watches, one at a time. The work continues if the caller gives up waiting."""
+        while self._large is not None and self._large[0] != revision and not self._large[1].done():
+            await asyncio.wait((self._large[1],))
+        if self._large is None or self._large[0] != revision:
+            self._large = revision, asyncio.ensure_future(self._fetch_parts(revision, True))
+        large = self._large
+        if (changes := await asyncio.shield(large[1])) is None and self._large is large:
+            self._large = None
+        return changes
+
+    async def _fetch_parts(self, revision: int, for_watches: bool) -> ChangesReply | None:
+        """Fetch a large revision as one event. Returns None if that is interrupted."""
+        parts: list[Any] = []
+        while (changes := await self._poll(revision, len(parts))) is not None and changes.events:
+            (part,) = changes.events
+            if not for_watches:
+                part[EVENT_CHANGES] = _without_plain_values(part[EVENT_CHANGES])
+            parts.append(part)
+        if changes is None or not parts or not changes.oldest <= revision <= changes.revision:
+            return None
+        parts[0][EVENT_CHANGES] = [item for part in parts for item in part[EVENT_CHANGES]]
+        return ChangesReply(
+            changes.revision, changes.oldest, [_without_internal_keys(parts[0], for_watches)], is_large=True
+        )
 
     async def page(self, from_revision: int) -> ChangesReply | None:
         """Return a page of events from `from_revision` on, for a watch that is catching up, or None if storage does not
@@ -76,7 +115,7 @@ class ChangeReader:
                 if first <= from_revision <= last:
                     return page._replace(events=page.events[from_revision - first :])
             changes = await self.fetch(from_revision, for_watches=True)
-            if changes is not None and changes.events:
+            if changes is not None and changes.events and not changes.is_large:
                 self._pages.append(changes)
             return changes
 
@@ -125,8 +164,16 @@ class ChangeReader:
             query.expire(sent=True)
 
     def clear_cache(self) -> None:
-        """Drop the cached pages. Called when the last watch has closed."""
+        """Drop the cached pages, because the last watch has closed or a key may have been purged."""
         self._pages.clear()
+        self._large = None
+
+
+def _without_plain_values(flat: list[Any]) -> list[Any]:
+    for at in range(1, len(flat), 2):
+        if flat[at] and not (flat[at].startswith(MARKER) or flat[at - 1].startswith(limits.MESSAGE_PREFIX)):
+            flat[at] = b""
+    return flat
 
 
 def _without_purged(flat: list[Any]) -> list[Any]:

@@ -56,6 +56,11 @@ class MatchedChange:
         return self.parts * PART_BYTES > 2 * LARGE_BYTES or self.size_bytes > LARGE_BYTES
 
     @property
+    def is_streamed(self) -> bool:
+        """Whether the change is too large to encode at once, so that each watch encodes it part by part."""
+        return self.size_bytes > limits.LARGE_REVISION_BYTES
+
+    @property
     def size_bytes(self) -> int:
         """The approximate size as JSON, ignoring escapes. The first use iterates over all keys."""
         if self._size_bytes == 0:

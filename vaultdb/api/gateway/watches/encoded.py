@@ -1,15 +1,19 @@
 """Encodes the changes that watches send, and shares the bytes between watches within one memory limit for the node.
 
 An encoded change is cached for the next watch of the same range. A large change is *borrowed*: watches send it in
-chunks from the shared bytes, and wait if there is no memory for it.
+chunks from the shared bytes, and wait if there is no memory for it. A *streamed* change is never encoded whole, but
+keeps its event in memory, so only a few different events are sent at a time.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 from vaultdb import limits
 from vaultdb.api.gateway.watches.channel import MatchedChange, Waiter
+
+STREAMED_EVENTS_MAX = 2
 
 
 class EncodedChanges:
@@ -24,6 +28,8 @@ class EncodedChanges:
         """The changes whose encoding is cached, oldest first."""
         self._borrowed: dict[MatchedChange, int] = {}
         """The number of watches that are sending each large change."""
+        self._streamed: Counter[int] = Counter()
+        """The number of watches that are streaming from each event, by the event's id."""
         self.cached_bytes = 0
         self.borrowed_bytes = 0
         self._waiting: dict[Waiter, None] = {}
@@ -42,14 +48,20 @@ class EncodedChanges:
                 self._cache(change, text)
         return text
 
-    def borrow(self, change: MatchedChange, waiter: Waiter) -> bytes | None:
-        """Return the encoded body of a large change, and keep it in memory until `release`. Returns None if the memory
-        limit is reached. `waiter` is then resumed when it should retry.
+    def borrow(self, change: MatchedChange, waiter: Waiter) -> bool:
+        """Keep a large change in memory until `release`, and encode it unless it is streamed. Returns False if the
+        memory limit is reached. `waiter` is then resumed when it should retry.
         """
+        if change.is_streamed:
+            if id(change.event) not in self._streamed and len(self._streamed) >= STREAMED_EVENTS_MAX:
+                self._waiting[waiter] = None
+                return False
+            self._streamed[id(change.event)] += 1
+            return True
         if change not in self._borrowed:
             if self._borrowed and self.borrowed_bytes + change.size_bytes > limits.WATCH_TEXT_BYTES_MAX:
                 self._waiting[waiter] = None
-                return None
+                return False
             text = self.encode(change)
             self._drop(change)
             change.encoded = text
@@ -57,9 +69,13 @@ class EncodedChanges:
             self._borrowed[change] = 0
             self._trim()
         self._borrowed[change] += 1
-        return change.encoded
+        return True
 
     def release(self, change: MatchedChange) -> None:
+        if change.is_streamed:
+            self._streamed -= Counter([id(change.event)])
+            self._resume_waiters()
+            return
         self._borrowed[change] -= 1
         if self._borrowed[change] == 0:
             del self._borrowed[change]
@@ -68,8 +84,11 @@ class EncodedChanges:
             self.borrowed_bytes -= len(text)
             if change.is_in_ring:
                 self._cache(change, text)
-            waiting, self._waiting = self._waiting, {}
-            self._resume_later(waiting)
+            self._resume_waiters()
+
+    def _resume_waiters(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        self._resume_later(waiting)
 
     def on_dropped(self, change: MatchedChange) -> None:
         """Evict the encoding of a change that has left the ring buffer of recent events."""

@@ -23,7 +23,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
-"""The maximum size of the keys and values in the ring."""
+"""The maximum size of the keys and values in the ring, apart from the latest large revision."""
 MATCHES_MAX = 131_072
 """The maximum number of matches that the ring buffer holds. An event counts once for each distinct watched range that
 it matches.
@@ -62,6 +62,7 @@ class EventRing:
         """The buffered events, each with the channels (groups of watches) that it matched and its size in bytes."""
         self._ring_bytes = 0
         self._matches = 0
+        self._large_revision = 0
         self._reader: asyncio.Task[None] | None = None
         self.position = 0
         """The revision up to which all events have been matched to the watched ranges."""
@@ -122,6 +123,10 @@ class EventRing:
     def _append(self, event: ChangeEvent) -> None:
         channels = self._channels.publish(event)
         size_bytes = sum(len(part) for part in event[EVENT_CHANGES] if part is not None)
+        if size_bytes > limits.LARGE_REVISION_BYTES:
+            while self._events and self.first <= self._large_revision:
+                self._drop_oldest()
+            self._large_revision, size_bytes = event[EVENT_REVISION], 0
         self._events.append((event, channels, size_bytes))
         self._ring_bytes += size_bytes
         self._matches += len(channels)
@@ -148,5 +153,5 @@ class EventRing:
     def _reset(self, position: int) -> None:
         while self._events:
             self._drop_oldest()
-        self.position = position
+        self.position, self._large_revision = position, 0
         self.generation += 1

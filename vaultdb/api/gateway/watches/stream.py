@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
+from itertools import chain, pairwise
 from typing import Protocol
 
 from vaultdb import limits
@@ -17,7 +18,7 @@ from vaultdb.api.gateway.watches.channel import LARGE_BYTES, MatchedChange, Watc
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder
-from vaultdb.kv.store import EVENT_REVISION
+from vaultdb.kv.store import EVENT_REVISION, split_changes
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
@@ -209,15 +210,22 @@ class WatchStream:
 
     async def _pieces(self, change: MatchedChange) -> AsyncIterator[bytes]:
         """Yield the body of a large change in chunks. Raises _WatchAborted."""
-        text, started_ns = change.encoded, monotonic_ns()
-        assert text is not None
-        for begin in range(0, len(text), CHUNK_BYTES):
+        started_ns = monotonic_ns()
+        _, clock_ms, _, by = change.event
+        texts: Iterable[bytes] = (change.encoded or b"",)
+        if change.is_streamed:
+            parts = split_changes(change.flat, CHUNK_BYTES)
+            texts = self._encoder.change_body_parts(clock_ms, parts, self.watch_filter.keys_only, by)
+        chunks = (text[at : at + CHUNK_BYTES] for text in texts for at in range(0, len(text), CHUNK_BYTES))
+        for chunk, following in pairwise(chain(chunks, [b""])):
             is_late = monotonic_ns() - started_ns > LENT_S * NS_PER_S
             if self._hub.stopping or (is_late and self._hub.encoded.has_waiters):
                 raise _WatchAborted
-            self.is_mid_change = begin + CHUNK_BYTES < len(text)
-            yield text[begin : begin + CHUNK_BYTES]
+            self.is_mid_change = bool(following)
+            yield chunk
             self.sent_ns = monotonic_ns()
+            if change.is_streamed:
+                await loop_slices.checkpoint("watch")
         self._release_borrowed()
 
     def _release_borrowed(self) -> None:
@@ -403,7 +411,7 @@ class WatchStream:
         head = self._encoder.change_head(revision, self.previous, from_revision, change.parts)
         if not change.is_large:
             head += encoded.encode(change)
-        elif encoded.borrow(change, self) is None:
+        elif not encoded.borrow(change, self):
             self._waits_for_memory = True
             return None
         else:

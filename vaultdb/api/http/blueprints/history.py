@@ -1,6 +1,6 @@
 """The history of keys, and the retention rules that decide how long it is kept."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Annotated, Literal
 
 from flask import Blueprint, g
@@ -24,7 +24,7 @@ from vaultdb.api.http.models.queries import (
     between,
 )
 from vaultdb.api.http.protocol import history_pages
-from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.responses import HttpResponse, json_text
 from vaultdb.api.http.server.loop_flask import StreamResponse, cancel_on_disconnect
 from vaultdb.api.http.signature import Reply
 from vaultdb.api.model import admin_replies
@@ -34,6 +34,7 @@ from vaultdb.api.model.ranges import Range
 from vaultdb.errors import BadRequest, Compacted
 from vaultdb.files import change_csv
 from vaultdb.kv.retention import PrefixRule
+from vaultdb.runtime import loop_slices
 from vaultdb.wire import ipc
 
 blueprint = Blueprint("history", __name__)
@@ -95,11 +96,20 @@ async def history(
     if query.key is not None:
         return history_pages.versions_response(page.spec, page.reply)
     if query.format == "json":
-        return history_pages.changes_response(page)
+        texts = history_pages.changes_json(page)
+        if history_pages.is_large(page):
+            return StreamResponse(_in_slices(texts), mimetype="application/json")
+        return json_text("".join(texts))
     headers = {"Cache-Control": "no-store", "Vaultdb-Revision": str(page.spec.until)}
     if page.missing_before is not None:
         headers["Vaultdb-Missing-Before"] = str(page.missing_before)
     return StreamResponse(_csv_chunks(g.caller.node, page), headers=headers, mimetype="text/csv")
+
+
+async def _in_slices(texts: Iterable[str]) -> AsyncIterator[bytes]:
+    for text in texts:
+        yield text.encode()
+        await loop_slices.checkpoint("history export")
 
 
 async def _csv_chunks(node: Node, first: HistoryResult) -> AsyncIterator[bytes]:
@@ -109,7 +119,8 @@ async def _csv_chunks(node: Node, first: HistoryResult) -> AsyncIterator[bytes]:
     yield change_csv.HEADER.encode()
     page = first
     while True:
-        yield history_pages.csv_lines(page).encode()
+        async for chunk in _in_slices(history_pages.changes_csv(page)):
+            yield chunk
         if page.reply.result.next_revision is None:
             return
         page = await node.history(page.spec._replace(revision=page.reply.result.next_revision - 1))

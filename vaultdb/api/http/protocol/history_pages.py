@@ -9,9 +9,10 @@ history always lists the purge.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from vaultdb import limits
 from vaultdb.api.gateway.scans import cursors
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.json_rows import change_members, member
@@ -19,17 +20,38 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.watches import author_of
 from vaultdb.files import change_csv
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import VALUE_FIELD, split_changes
 from vaultdb.wire.history import KeyState
 from vaultdb.wire.ipc import HistoryReply
 
+_PART_BYTES = 64 * limits.KIB
 
-def changes_response(page: HistoryResult) -> HttpResponse:
-    rows = [
-        f"{{{member('key', key)},{change_members(revision, clock_ms, value, time_ms, by)}}}"
-        for revision, clock_ms, flat, by, time_ms in page.reply.result.rows
-        for key, value in zip(flat[::2], flat[1::2], strict=True)
-    ]
+
+def is_large(page: HistoryResult) -> bool:
+    """Return whether a page of changes ends with a revision that is too large to encode at once."""
+    last = [part for _, _, flat, _, _ in page.reply.result.rows[-1:] for part in flat if part]
+    return sum(map(len, last)) > limits.LARGE_REVISION_BYTES
+
+
+def _row_groups(page: HistoryResult) -> Iterator[list[Any]]:
+    """Yield all rows of a page together or, if it is large, a few changes at a time."""
+    if not is_large(page):
+        yield page.reply.result.rows
+        return
+    for revision, clock_ms, flat, by, time_ms in page.reply.result.rows:
+        yield from ([(revision, clock_ms, part, by, time_ms)] for part in split_changes(flat, _PART_BYTES))
+
+
+def changes_json(page: HistoryResult) -> Iterator[str]:
+    """Yield the consecutive parts of a JSON document."""
+    before = '{"changes":['
+    for rows in _row_groups(page):
+        yield before + ",".join([
+            f"{{{member('key', key)},{change_members(revision, clock_ms, value, time_ms, by)}}}"
+            for revision, clock_ms, flat, by, time_ms in rows
+            for key, value in zip(flat[::2], flat[1::2], strict=True)
+        ])  # fmt: skip
+        before = ","
     fields = {
         "from_revision": page.spec.revision + 1,
         "to_revision": page.spec.until,
@@ -37,12 +59,16 @@ def changes_response(page: HistoryResult) -> HttpResponse:
         "more": page.reply.result.next_revision is not None,
         "next_revision": page.reply.result.next_revision,
     }
-    return responses.json_text(f'{{"changes":[{",".join(rows)}],{json.dumps(fields)[1:]}')
+    yield f"],{json.dumps(fields)[1:]}"
 
 
-def csv_lines(page: HistoryResult) -> str:
+def changes_csv(page: HistoryResult) -> Iterator[str]:
+    return map(_csv_lines, _row_groups(page))
+
+
+def _csv_lines(rows: list[Any]) -> str:
     lines = []
-    for revision, _, flat, by, time_ms in page.reply.result.rows:
+    for revision, _, flat, by, time_ms in rows:
         time, author = format_time(time_ms) if time_ms else None, author_of(by)
         for key, value in zip(flat[::2], flat[1::2], strict=True):
             lines.append(change_csv.line(revision, time, key.decode(errors="replace"), value, *author))

@@ -14,6 +14,7 @@ reconnects with that id, it gets status 204. JSON escapes line breaks, so every 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Iterator
 
 from vaultdb.api.http.protocol import json_rows
 from vaultdb.kv.store import Author
@@ -37,6 +38,17 @@ def change_body(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: Au
     """Encode the part of a change event that is the same for all watches of a range."""
     author, changes = json_rows.author_members(by), json_rows.changes(flat, keys_only)
     return f',"time_ms":{clock_ms}{author},"changes":{changes}}}\n\n'.encode()
+
+
+def change_body_parts(
+    clock_ms: int, parts: Iterable[list[bytes | None]], keys_only: bool, by: Author | None
+) -> Iterator[bytes]:
+    """Encode the same bytes as `change_body` gradually. There must be at least one part."""
+    before = f',"time_ms":{clock_ms}{json_rows.author_members(by)},"changes":['
+    for part in parts:
+        yield (before + json_rows.changes(part, keys_only)[1:-1]).encode()
+        before = ","
+    yield b"]}\n\n"
 
 
 def progress(revision: int, previous: int) -> bytes:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import EncodeBody, WatchSpec, author_of, parse_progress_ms
@@ -31,7 +33,11 @@ _WATCH: grammar.Options = {
 def _change_body(
     clock_ms: int, flat: list[bytes | None], keys_only: bool, _: Author | None, author: bytes = b""
 ) -> bytes:
-    parts = [b":%d\r\n%b" % (clock_ms, author)]
+    return _encode_changes([b":%d\r\n%b" % (clock_ms, author)], flat, keys_only)
+
+
+def _encode_changes(parts: list[bytes], flat: list[bytes | None], keys_only: bool) -> bytes:
+    """Append the encoded keys and values to `parts`, and join them."""
     for position, part in enumerate(flat):
         if part is None:
             parts.append(_NULL)
@@ -58,6 +64,13 @@ class RespWatchEncoder:
         """The number of elements in a change event before its keys and values."""
         self.change_body: EncodeBody = _change_body_with_author if with_authors else _change_body
         self._change = b"$12\r\nvault.change\r\n$%d\r\n%b\r\n" % (len(id_), id_)
+
+    def change_body_parts(
+        self, clock_ms: int, parts: Iterable[list[bytes | None]], keys_only: bool, by: Author | None
+    ) -> Iterator[bytes]:
+        yield self.change_body(clock_ms, [], keys_only, by)
+        for part in parts:
+            yield _encode_changes([], part, keys_only)
 
     def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes:  # noqa: ARG002
         return b">%d\r\n%b:%d\r\n:%d\r\n" % (self._fields + parts, self._change, revision, previous)
