@@ -133,3 +133,19 @@ def test_a_node_without_data_says_so_although_it_cannot_check_tokens(node: FakeN
         assert (finding.code, finding.why) == ("rebuild", why)
 
     run_scenario(node, scenario)
+
+
+def test_the_status_of_another_node_is_not_used_and_its_connection_not_kept() -> None:
+    """Two nodes have exchanged their addresses. Planted bug: the monitor polls the wrong node for good."""
+    other = FakeNode(status(1))
+
+    async def scenario(client: StatusClient) -> None:
+        for _ in range(2):
+            observation = await client.observe()
+            assert (observation.status, observation.error) == (None, "its address is in use by node1")
+            assert not client._http.is_connected
+
+    try:
+        run_scenario(other, scenario)
+    finally:
+        other.stop()

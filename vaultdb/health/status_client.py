@@ -60,6 +60,9 @@ class StatusClient:
             status = await self.fetch()
         except NoAnswer as error:
             return error.observation(self._address)
+        if status.id not in (None, self._address.id) and status.node != self._address.name:
+            self.close()  # The next connection resolves the host name again.
+            return NodeObservation(address=self._address, error=f"its address is in use by {status.node}")
         ahead_ms = clock_ahead_ms(status.time_ms, sent_ms, wall_ms())
         return NodeObservation(address=self._address, status=status, clock_ahead_ms=ahead_ms)
 
