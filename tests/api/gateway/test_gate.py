@@ -192,6 +192,20 @@ def test_a_reader_is_in_force_after_the_pause(node: Harness) -> None:
     assert (in_force, node.propose(put(b"a"))) == ([300], [])
 
 
+def test_a_reader_is_proposed_only_when_nodes_that_lag_have_ended_their_pause_too(node: Harness) -> None:
+    txn = commit(0, b"a").without_hold()  # type: ignore[attr-defined]
+    scan = commands.txn([commands.compare_range(b"a", b"b", 0, 1)], txn.then)
+    node.hold(1, ranges=[b"x", b"y"])
+    assert node.propose(with_hold(scan, 2)) == [0]
+    node.advance(600)
+    late = node.propose(with_hold(scan, 2))
+    node.end(1)
+    assert node.gate.holds, "the gateway would not ask the gate"
+    passed = [node.propose(with_hold(txn._replace(then=[]), 3, may_write)) for may_write in (bool, b"".__eq__)]
+    node.advance(2_000)
+    assert (late, passed, node.gate.holds) == ([2_400], [[600], [2_400]], {})
+
+
 def test_the_memory_of_waiting_writes_is_bounded(node: Harness) -> None:
     large = put(b"a", bytes(limits.MIB))
     for number in (1, 2):
