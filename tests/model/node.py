@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from typing import cast
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any, cast
+from unittest.mock import patch
 
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import WriteOutcome, WriteResult
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.session import RedisServerIdentity
+from vaultdb.kv import commands
 from vaultdb.testing import MemoryNode
 
 HOST = "127.0.0.1"
@@ -28,6 +34,29 @@ class ListeningNode(MemoryNode):
         self._consensus.member |= {"host": HOST, "http_port": self.http_port}
         if announces_native_port:
             self._consensus.member["native_port"] = self.native_port
+
+    @contextmanager
+    def rival_writes(self, key: bytes, timeout_s: float) -> Iterator[dict[int, bytes]]:
+        """Propose a plain write to `key` ahead of every transaction that writes after comparisons. The result has the
+        values of these writes by revision, once the block has ended.
+        """
+        propose = self._api.propose
+        outcomes: dict[bytes, Future[list[WriteOutcome]]] = {}
+
+        def propose_with_rival(proposed: Sequence[commands.Command], *arguments: Any, **options: Any) -> None:
+            if isinstance(first := proposed[0], commands.Txn) and first.compares and first.then:
+                value = b"%d" % (len(outcomes) + 1)
+                outcomes[value] = Future()
+                propose([commands.put([(key, value)])], outcomes[value].set_result)
+            propose(proposed, *arguments, **options)
+
+        values: dict[int, bytes] = {}
+        with patch.object(self._api, "propose", propose_with_rival):
+            yield values
+        for value, future in outcomes.items():
+            (outcome,) = future.result(timeout_s)
+            assert isinstance(outcome, WriteResult), outcome
+            values[outcome.revision] = value
 
     async def _listen(self) -> None:
         messages = PubSubBroker(self._api.revision, self._api.changes)

@@ -11,12 +11,14 @@ from tests.api.resp.wire import Request
 from tests.model.model import IMPORTED, PARTS, PROGRESS, STREAM, Draft, Failed, Group, Item
 from tests.model.node import HASH_BYTES_MAX
 from tests.model.world import DURATIONS_MS, World
-from vaultdb.limits import IMPORT_PARTS_TTL_MS
+from vaultdb.limits import COMMAND_BYTES_MAX, IMPORT_PARTS_TTL_MS
 
 Effect = Callable[[Draft], Any]
 """Applies a command to the draft and returns the reply. Raises Failed, before any change, if the reply is an error."""
 Command = Callable[[World, str], tuple[Request, Effect]]
 COMMANDS: list[Command] = []
+LARGE_VALUES = 5
+"""This many calls of `set_large` exceed the size of one command."""
 
 
 def command(function: Command) -> Command:
@@ -48,6 +50,16 @@ def set_(world: World, key: str) -> tuple[Request, Effect]:
         return b"OK"
 
     return ("SET", key, value, *{"": (), "PX": ("PX", ttl_ms)}.get(option, (option,))), effect
+
+
+def set_large(world: World, key: str) -> tuple[Request, Effect]:
+    value = (b"large %d" % world.random.randrange(1_000)).ljust(COMMAND_BYTES_MAX // LARGE_VALUES + 1)
+
+    def effect(draft: Draft) -> bytes:
+        draft.put(key, Item(value))
+        return b"OK"
+
+    return ("SET", key, value), effect
 
 
 @command

@@ -13,7 +13,7 @@ from tests.model.followers import FOLLOWERS
 from tests.model.model import KEYS, Item
 from tests.model.readers import READERS
 from tests.model.world import World
-from tests.model.writes import WRITES
+from tests.model.writes import COSTLY_WRITES, WRITES
 from tests.processes import PATIENCE_S
 
 STEPS = 200
@@ -34,9 +34,10 @@ def run(seed: int, steps: int = STEPS, without: Collection[str] = (), patience_s
 
     `without` names writes and readers to leave out.
     """
-    writes = {write: frequency for write, frequency in WRITES.items() if write.__name__ not in without}
     with ExitStack() as stack:
         world = World(seed, stack, patience_s)
+        omitted = {*without, *(() if world.has_costly_writes else (one.__name__ for one in COSTLY_WRITES))}
+        writes = {write: frequency for write, frequency in WRITES.items() if write.__name__ not in omitted}
         readers: dict[str, Callable[[], None]] = {one.__name__: partial(one, world) for one in READERS}
         readers |= {one.__name__: one(world) for one in FOLLOWERS}
         for step in range(1, steps + 1):

@@ -17,13 +17,17 @@ def test_a_short_run_with_collections_agrees_too(effort: float) -> None:
     assert run(seed=50, steps=round(80 * effort))["collection"] > 10 * effort
 
 
+def test_a_short_run_with_contended_transactions_agrees_too(effort: float) -> None:
+    assert run(seed=100, steps=round(60 * effort), without=["large_commit"])["contended"]
+
+
 @pytest.mark.long
 def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
-    counts = sum((run(seed, steps=150) for seed in range(1, 5)), Counter[str]())
+    counts = sum((run(seed, steps=150) for seed in (1, 2, 3, 4, 101)), Counter[str]())
     assert [name for name in (*NAMES, "refused") if not counts[name]] == []
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52])
+@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52, 151])
 def test_longer_runs_agree_too(seed: int) -> None:
     run(seed, steps=300)

@@ -41,6 +41,7 @@ pytestmark = pytest.mark.sources
 
 SEEDS = 40
 FIRST_SEEDS = {
+    "a key that is only read is not compared": 100,
     "a list reverses its values": 50,
     "a hash tree cuts its values": 50,
     "a delivery is not pending": 50,
@@ -128,9 +129,14 @@ BUGS = {
         "elements", hashes._store_fields, "[0], changes)", "[0], {name: value[1:] for name, value in changes.items()})"
     ),
     "a delivery is not pending": Bug("elements", stream_reads._deliver_new, "request.needs_ack", "False"),
-    "an import drops the ttl": Bug("redis_keys", importing._import_part, 'b"", part.ttl_ms', 'b"", 0'),
+    "an import drops the ttl": Bug(
+        "redis_keys", importing._import_part, 'built, BufferedValue(b"", part.ttl_ms', 'built, BufferedValue(b"", 0'
+    ),
     "a database counts all keys": Bug("redis_keys", keyspace._dbsize, "session.key_prefix", 'b""'),
     "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
+    "a key that is only read is not compared": Bug(
+        "contended", TxnBuffer.compares, "self._found.items()", "self._found.items() if key in self._changes"
+    ),
 }  # fmt: skip
 
 

@@ -24,6 +24,7 @@ from vaultdb.client import Entry
 T = TypeVar("T")
 
 _START_MS = 1_700_000_000_000
+_NOTE_CHARACTERS_MAX = 1_000
 _SPANS = (*map(Span, PREFIXES), Span(start="a/2", end="a/b/2"), Span(start="a/b/2"), Span(start="a/1", end="b/2"))
 DURATIONS_MS = (1, 40, 400, 999, 1_000, 3_000, 61_000)
 """TTLs and clock steps use the same durations, so that the clock often stops exactly at a deadline. A step of a minute
@@ -72,6 +73,8 @@ class World:
         stack.enter_context(patch("vaultdb.limits.THROTTLE_MS", 0))
         self.has_collections = seed % 100 >= 50
         """Only some runs have Redis collections, because most exports and reverts are then refused."""
+        self.has_costly_writes = seed % 200 >= 100
+        """Only some runs have large commits, because their values slow down all readers."""
         stack.enter_context(patch("vaultdb.btree.pages.LEAF_BYTES_MAX", 20))
         self.model = Model(history_revisions, _START_MS)
         self.node = stack.enter_context(
@@ -111,7 +114,7 @@ class World:
 
     def note(self, *parts: object) -> None:
         """Add a line to the trace that a failure prints."""
-        self.trace.append(" ".join(map(str, parts)))
+        self.trace.append(" ".join(str(part)[:_NOTE_CHARACTERS_MAX] for part in parts))
 
     def changed_no_key(self) -> None:
         """Let the model catch up with the revisions that the node has used for something other than keys."""

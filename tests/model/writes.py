@@ -32,14 +32,28 @@ from tests.model.model import (
     Span,
     has_summary,
 )
-from tests.model.redis_commands import COMMANDS, Command, Effect, collection, consumer_group, import_part
+from tests.model.redis_commands import (
+    COMMANDS,
+    LARGE_VALUES,
+    Command,
+    Effect,
+    collection,
+    consumer_group,
+    import_part,
+    set_large,
+)
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from vaultdb import AsyncClient, errors
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
 from vaultdb.client._core.requests import Comparison, Operation
+from vaultdb.limits import COMMAND_OPERATIONS_MAX
 
 INEQUALITIES = operator.lt, operator.le, operator.gt, operator.ge
 ORDER_LIMIT = 10
+ATTEMPTS_MAX = 8
+"""The number of commits within which a contended transaction must succeed."""
+_MISSING = tuple(f"missing/{number}" for number in range(COMMAND_OPERATIONS_MAX))
+"""A transaction that also reads these keys has too many comparisons for one command."""
 
 Write = Callable[[World], None]
 WRITES: dict[Write, int] = {}
@@ -461,11 +475,15 @@ def _with_failures(reply: Any) -> Any:
     return Failed if str(reply).startswith(("-ERR", "-WRONGTYPE", "-BUSYGROUP", "-NOGROUP")) else reply
 
 
-def _redis(world: World, count: int, send: Callable[[list[Request]], Any], *others: Command) -> None:
+def _redis(
+    world: World, count: int, send: Callable[[World, list[Request]], Any], *others: Command, is_large: bool = False
+) -> None:
     """Run `count` random commands as one atomic write. `send` returns their replies."""
     commands = COMMANDS + [collection, consumer_group, *others] * (len(COMMANDS) if world.has_collections else 0)
-    world.select(3 if world.has_collections and world.chance(0.25) else 0)
+    world.select(3 if world.has_collections and not is_large and world.chance(0.25) else 0)
     calls = [world.pick(commands)(world, world.key()) for _ in range(count)]
+    if is_large:
+        calls += [set_large(world, key) for key in world.random.sample(KEYS, LARGE_VALUES)]
     requests = [tuple(world.name_of(one) if type(one) is str else one for one in words) for words, _ in calls]
     draft = world.model.draft()
     wanted = [_reply_of(effect, draft) for _, effect in calls]
@@ -473,7 +491,7 @@ def _redis(world: World, count: int, send: Callable[[list[Request]], Any], *othe
         world.select(0)
         return  # Whether creating and then deleting a key counts as a change depends on the other commands.
     world.note(*requests)
-    replies = send(requests)
+    replies = send(world, requests)
     world.select(0)
     if not isinstance(replies, list):
         raise Mismatch(f"the node answers {replies!r}")
@@ -488,27 +506,78 @@ def _redis(world: World, count: int, send: Callable[[list[Request]], Any], *othe
         world.changed_no_key()
 
 
+def _as_multi(world: World, requests: list[Request]) -> Any:
+    return world.redis.ask_all([("MULTI",), *requests, ("EXEC",)])[-1]
+
+
+def _as_script(world: World, requests: list[Request]) -> Any:
+    declared = [request[1] for request in requests if world.chance(0.5)]
+    arguments = [word for request in requests for word in (len(request), *request)]
+    return world.redis.ask("EVAL", SCRIPT, len(declared), *declared, *arguments)
+
+
+def _load_script(world: World) -> None:
+    world.redis.ask("SCRIPT", "LOAD", SCRIPT)  # Storing the text takes a revision the first time.
+    world.changed_no_key()
+
+
 @write(10)
 def redis_command(world: World) -> None:
-    _redis(world, 1, world.redis.ask_all, import_part)
+    _redis(world, 1, lambda _, requests: world.redis.ask_all(requests), import_part)
 
 
 @write(7)
 def multi(world: World) -> None:
-    count = world.random.randint(1, 5)
-    _redis(world, count, lambda calls: world.redis.ask_all([("MULTI",), *calls, ("EXEC",)])[-1], import_part)
+    _redis(world, world.random.randint(1, 5), _as_multi, import_part)
 
 
 @write(7)
 def script(world: World) -> None:
-    def send(requests: list[Request]) -> Any:
-        declared = [request[1] for request in requests if world.chance(0.5)]
-        arguments = [word for request in requests for word in (len(request), *request)]
-        return world.redis.ask("EVAL", SCRIPT, len(declared), *declared, *arguments)
+    _load_script(world)
+    _redis(world, world.random.randint(1, 5), _as_script)
 
-    world.redis.ask("SCRIPT", "LOAD", SCRIPT)  # Storing the text takes a revision the first time.
-    world.changed_no_key()
-    _redis(world, world.random.randint(1, 5), send)
+
+@write(3)
+def large_commit(world: World) -> None:
+    """A MULTI or a script writes more than fits into one command, so its commit is replicated in pieces."""
+    _load_script(world)
+    _redis(world, world.random.randint(1, 3), world.pick((_as_multi, _as_script)), is_large=True)
+
+
+@write(8)
+def contended(world: World) -> None:
+    """A MULTI or a script reads a price, and writes another key. A plain write to the price starts just before each of
+    its commits. It must still commit within a few attempts, and have read the price of the revision before its own.
+    """
+    model, (price, target), value = world.model, world.random.sample(KEYS, 2), world.value()
+    send, missing = world.pick((_as_multi, _as_script)), _MISSING if world.chance(0.2) else ()
+    requests: list[Request] = [("MGET", price), ("GETSET", target, value)]
+    requests += [("EXISTS", *missing[at : at + 1_000]) for at in range(0, len(missing), 1_000)]
+    _load_script(world)
+    world.client.put_many(dict.fromkeys((price, target), b"0"))
+    _put_all(world, dict.fromkeys((price, target), b"0"))
+    world.note(send.__name__, *requests[:2], f"and {len(missing)} missing keys, while {price} changes")
+    with world.node.rival_writes(price.encode(), world.patience_s) as prices:
+        replies = send(world, requests)
+    if not isinstance(replies, list) or not 0 < len(prices) <= ATTEMPTS_MAX:
+        raise Mismatch(f"after {len(prices)} attempts, the node answers {replies!r}")
+    for revision in range(model.revision + 1, model.revision + len(prices) + 2):
+        if revision in prices:
+            _put_all(world, {price: prices[revision]})
+        else:
+            expect(replies[:2], [[model.keys[price].value], b"0"])
+            _put_all(world, {target: value})
+
+
+def _put_all(world: World, values: dict[str, bytes]) -> None:
+    draft = world.model.draft()
+    for key, value in values.items():
+        draft.put(key, Item(value))
+    world.model.commit(draft)
+    world.model.end_step()
+
+
+COSTLY_WRITES = (large_commit, contended)
 
 
 @write(4)
