@@ -126,6 +126,8 @@ def _mask_random(exchange: Document, answer: str) -> str:
 
 def _is_the_same(recorded: str, found: str) -> bool:
     was, now = recorded.split("\r\n"), found.split("\r\n")
+    if was[1:2] == ["# Server"]:  # INFO may have gained fields.
+        return set(was) <= set(now)
     return len(was) == len(now) and all(map(_is_the_same_line, was, now))
 
 
@@ -133,6 +135,8 @@ def _is_the_same_line(was: str, now: str) -> bool:
     """Compare two lines, ignoring the message text of VaultDB's own errors. Programs rely only on the first word and on
     the JSON after the tab.
     """
+    if was.startswith("-ERR unknown command"):  # An explanation may follow.
+        return now.startswith(was)
     message, _, result = was.partition("\t")
     word = message.split(" ")[0]
     if was == now or now.split(" ")[0] != word or not (result or word in _OWN_ERROR_CODES):
