@@ -227,6 +227,23 @@ def test_a_long_write_is_stopped_and_frees_its_keys(
     asyncio.run(scenario())
 
 
+def test_writers_of_other_keys_do_not_wait_with_those_of_a_held_key(stalls: Stalls) -> None:
+    async def scenario() -> None:
+        port = connections_of(LoopNode(), 100)
+        long, both, *others = [PatientClient(None, port) for _ in range(5)]
+        long.send(("SUNIONSTORE", "held", "slow"))
+        await until(lambda: stalls.running)
+        both.send(("MULTI",), ("SADD", "held", 1), ("SADD", "free", 1), ("EXEC",))
+        replies = [others[n].ask(("SADD", key, 2 + n)) for n, key in enumerate(("free", "free", "unrelated"))]
+        assert await asyncio.gather(*replies) == [[1]] * 3
+        assert await others[0].ask(("SADD", "free", 9)) == [1]
+        assert both.protocol.dispatcher.is_busy
+        stalls.is_over = True
+        assert (await both.replies())[-1] == [1, 1]
+
+    asyncio.run(scenario())
+
+
 def test_a_long_command_is_split_from_those_that_it_was_merged_with(stalls: Stalls) -> None:
     async def scenario() -> None:
         client = PatientClient()
@@ -272,6 +289,8 @@ def test_an_abandoned_script_is_killed_and_its_runner_is_replaced(
 
 OVERSIZED = {
     "memory": "local t = {} for i = 1, 100 do t[i] = string.rep(string.rep('x', 1e3), 1e3) .. i end",
+    "caught": "pcall(string.rep, string.rep('x', 1e4), 1e4)",
+    "in a coroutine": "coroutine.resume(coroutine.create(function() string.rep(string.rep('x', 1e4), 1e4) end))",
     "value": "redis.pcall('SET', 'big', string.rep(string.rep('x', 1100), 1000))",
     "key": "redis.pcall('SET', string.rep('k', 5000), 1)",
 }

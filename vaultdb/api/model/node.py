@@ -8,7 +8,7 @@ Keys are read and written with callbacks, so that most requests need no asyncio 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence, Sized
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -217,6 +217,13 @@ class Gate(Protocol):
 
     turn_listeners: dict[int, Callable[[], None]]
     awaited_keys: frozenset[bytes]
+
+    @property
+    def holds(self) -> Sized: ...
+
+    def held(self, command: Command) -> list[bytes]: ...
+
+    def when_free(self, keys: list[bytes], callback: Callable[[], object]) -> None: ...
 
     def when_in_force(self, hold_id: tuple[int, int], callback: Callable[[], None]) -> None: ...
 

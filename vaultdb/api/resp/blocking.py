@@ -86,7 +86,7 @@ class Waiter:
         self._wakeup.set()
 
     def on_change(self) -> None:
-        if self.ticket is None:
+        if self.ticket is None or not self.ticket.expects_turn:
             self.wake()
         elif not self.is_due:
             self.is_due = True

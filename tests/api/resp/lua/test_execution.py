@@ -335,12 +335,12 @@ def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
 
 
 class StallingNode(LoopNode):
-    """A read of the key `k10` is answered only when the test allows it."""
+    """A read of the key `k5` is answered only when the test allows it."""
 
     held: Callable[[], None] | None = None
 
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: Any) -> None:
-        if list(keys) == [b"k10"]:
+        if list(keys) == [b"k5"]:
             self.held = partial(super().submit_read, keys, level, callback)
         else:
             super().submit_read(keys, level, callback)

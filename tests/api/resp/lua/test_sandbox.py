@@ -17,7 +17,7 @@ from tests.api.resp.wire import replies_of
 from vaultdb import limits
 from vaultdb.api.resp.lua.conversion import to_lua
 from vaultdb.api.resp.lua.sandbox import LuaSandbox, ScriptAborted
-from vaultdb.api.resp.replies import OK, Reply
+from vaultdb.api.resp.replies import OK, LimitExceeded, Reply
 from vaultdb.api.resp.session import REDIS_VERSION
 
 SANDBOX = LuaSandbox(REDIS_VERSION)
@@ -141,15 +141,16 @@ def test_a_script_does_not_affect_the_next_one(change: str) -> None:
 @pytest.mark.parametrize("work", ["cjson.encode({s, i})", "cmsgpack.pack(s, i)", "struct.pack('si', s, i)"])
 def test_libraries_work_after_memory_ran_out_in_one_of_them(work: str) -> None:
     fill = "local s, t = string.rep('x', 1e5), {} for i = 1, 600 do t[i] = s .. i end"
-    assert "memory" in evaluate(f"{fill} for i = 1, 1e3 do t[-i] = {work} end")
+    with pytest.raises(LimitExceeded, match="memory"):
+        evaluate(f"{fill} for i = 1, 1e3 do t[-i] = {work} end")
     assert evaluate(f"local s, i = 'x', 1 return type({work})") == b"string"
 
 
 @pytest.mark.parametrize("wrap", [bytes, lambda value: [value]], ids=["string", "array"])
 def test_memory_may_run_out_while_a_reply_enters_lua(wrap: Callable[[bytes], Reply]) -> None:
     script = b"local t = {unpack({}, 1, 100)} for i = 1, 100 do t[i] = redis.call('get', i) end"
-    reply = SANDBOX.run(script, [], [], lambda words: wrap(words[1].ljust(limits.MIB)), 2, 1)
-    assert reply.startswith(b"-ERR the script exceeded its memory limit")
+    with pytest.raises(LimitExceeded, match="the script exceeded its memory limit"):
+        SANDBOX.run(script, [], [], lambda words: wrap(words[1].ljust(limits.MIB)), 2, 1)
 
 
 def test_coroutines_that_a_script_has_dropped_are_collected() -> None:

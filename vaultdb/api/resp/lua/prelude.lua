@@ -8,7 +8,7 @@ local native, random = require("native"), require("random")
 
 local error, getinfo, loadstring, pairs, pcall = error, debug.getinfo, loadstring, pairs, pcall
 local collectgarbage, rawget, rawset, setfenv, setmetatable = collectgarbage, rawget, rawset, setfenv, setmetatable
-local tostring, type, byte, concat = tostring, type, string.byte, table.concat
+local tostring, type, byte, find, concat = tostring, type, string.byte, string.find, table.concat
 local create, resume, status, wrap = coroutine.create, coroutine.resume, coroutine.status, coroutine.wrap
 
 local COMPILED_MAX = 500
@@ -30,12 +30,24 @@ local function registering(make)
     end)
 end
 
+-- A script that has run out of memory fails, even if it catches that error.
+local NO_MEMORY, has_run_out = "not enough memory", false
+local function noted(is_ok, ...)
+    if not is_ok and type((...)) == "string" and find((...), NO_MEMORY, -#NO_MEMORY, true) then has_run_out = true end
+    return is_ok, ...
+end
+
+local function checked_resume(...)
+    if type((...)) ~= "thread" then error("bad argument #1 to 'resume' (coroutine expected)", 2) end
+    return noted(resume(...))
+end
+
 local libraries = {
     bit = require("bit"), cjson = cjson.library, cmsgpack = require("cmsgpack"), struct = require("struct"),
     math = math, os = {clock = os.clock}, string = string, table = table,
     coroutine = {
         create = registering(create), wrap = registering(wrap),
-        resume = resume, running = coroutine.running, status = status, yield = coroutine.yield,
+        resume = checked_resume, running = coroutine.running, status = status, yield = coroutine.yield,
     },
     server = require("server")(host, result, version, version_number),
 }
@@ -76,10 +88,10 @@ local functions = {
     next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
     setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type,
     unpack = native.wrap(checked_unpack),
-    pcall = function(...) return with_message(pcall(...)) end,
+    pcall = function(...) return with_message(noted(pcall(...))) end,
     xpcall = function(f, ...)
         if select("#", ...) == 0 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
-        return with_handler(..., pcall(f))
+        return with_handler(..., noted(pcall(f)))
     end,
     collectgarbage = native.wrap(function(...)
         local is_ok, value = pcall(collectgarbage, ...)
@@ -204,7 +216,9 @@ local function run(text, keys, values, seed)
     native.begin_script(thread)
     cjson.reset()
     random.seed(seed)
+    has_run_out = false
     local is_ok, value = resume(thread)
+    if has_run_out then return false, NO_MEMORY end
     if is_ok and status(thread) == "dead" then return true, value end
     if is_ok then value = "attempt to yield across metamethod/C-call boundary" end
     return false, message_of(value), position_of(thread)

@@ -56,6 +56,7 @@ class ScriptJob(NamedTuple):
     hash_bytes_max: int = limits.VALUE_BYTES_MAX
     databases: Mapping[int, int] = {}
     """The database of each request that was not sent in database 0, by its position."""
+    read_bytes_max: int = limits.LARGE_TXN_BYTES_MAX
 
 
 EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)

@@ -88,7 +88,7 @@ class Permit:
                     return task.result()
                 if self._has_client_left():
                     raise CommandError(
-                        "ERR the request was stopped because its client disconnected; it changed nothing"
+                        "TRYAGAIN the request was stopped because its client disconnected; it changed nothing"
                     )
         finally:
             task.cancel()

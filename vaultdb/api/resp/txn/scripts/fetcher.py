@@ -2,7 +2,8 @@
 
 Each undeclared key costs a round trip. After some of them, the script therefore *guesses*: it treats further keys as
 missing, and runs on only to collect their names. They are then read together for the next run, which may make four
-times as many round trips. A script with N such keys thus needs two runs, or O(log N) if each value names the next key.
+times as many round trips. A script with N such keys thus needs one more run, or O(log N) if each value names the
+next key.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class ScriptFetcher:
         self._attempt = attempt
         self._execution = execution
         self._count_subscribers = count_subscribers
-        self._fetches_left = _FIRST_FETCHES << 2 * attempt.runs
+        self._fetches_left = _FIRST_FETCHES << 2 * attempt.guesses
 
     async def run(self, process: ScriptProcess, job: ScriptJob) -> JobOutcome:
         outcome = await process.execute_alone(job, self._fetch)
@@ -43,6 +44,7 @@ class ScriptFetcher:
         attempt.is_mixed |= bool(missing.keys)
         self._fetches_left -= bool(missing.keys)
         if missing.keys and self._fetches_left < 0:
+            attempt.guesses += 1
             return EMPTY_JOB._replace(guesses=True)
         keys, found = _with_read_ahead(attempt, missing.keys), {}
         if keys:
