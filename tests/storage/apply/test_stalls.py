@@ -76,6 +76,23 @@ def test_the_api_does_not_time_out_a_write_during_a_stall() -> None:
     asyncio.run(run())
 
 
+def test_the_status_does_not_wait_for_a_stall(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        table, links = AppliedTable(mmap.mmap(-1, 64)), (ScriptedLink(), ScriptedLink())
+        loop = asyncio.get_running_loop()
+        gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=table)
+        for number, answering in enumerate((links, links[:1])):
+            statuses = asyncio.ensure_future(gateway.process_statuses())
+            await asyncio.sleep(0)
+            for link in answering:
+                link.send(ipc.Document, link.sent[-1].batch, {"number": number})
+            assert await asyncio.wait_for(statuses, PATIENCE_S) == ({"number": number}, {"number": 0})
+            table.publish_stall(monotonic_ns(), 1 << 62)
+
+    monkeypatch.setattr("vaultdb.api.gateway.gateway.STATUS_TIMEOUT_MS", 1)
+    asyncio.run(run())
+
+
 @with_range_node
 async def test_storage_answers_the_reads_whose_deadline_passed_during_a_stall(node: RangeNode) -> None:
     reads, replies = node.storage.real._reads, []
