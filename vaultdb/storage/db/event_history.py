@@ -37,8 +37,8 @@ from vaultdb.storage.db.purge import PurgeRequest
 from vaultdb.wire.codec import pack, unpack
 
 ROW_BYTES_MAX = 1 * limits.MIB
-"""The maximum size of one RocksDB record of events. A single event that is larger gets a record of its own,
-or several if it exceeds limits.LARGE_REVISION_BYTES.
+"""The maximum size of one RocksDB record of events. A single event that is larger gets a record of its own, or
+several if it exceeds limits.LARGE_REVISION_BYTES.
 """
 ERASED = False
 """The placeholder that is stored in an event instead of a value that has been purged (purge.py)."""
