@@ -39,7 +39,7 @@ def part(number=0, more=False, kind="list", **fields):
         ([part(kind="stream", elements=[["1", ["f", "v"]]])], "stream id"),
         ([part(kind="stream", elements=[["1-1", ["f"]]])], "fields and values"),
         ([part(ttl_ms=-1)], "at least 0"),
-        ([part(ttl_ms=1 << 41)], "more than ten years"),
+        ([part(redis_string=True)], "a list has no field 'redis_string'"),
     ],
 )
 def test_a_file_is_checked_before_anything_is_written(tmp_path, lines, fault):

@@ -81,11 +81,6 @@ def test_an_error_that_concerns_every_key_ends_the_import(command: str, error: s
         copied(Source(**{command: hiredis.ReplyError(error)}))
 
 
-@pytest.mark.parametrize("kind", [b"string", b"list"])
-def test_a_ttl_above_the_limit_is_the_reason(kind: bytes) -> None:
-    assert copied(Source(TYPE=kind, PTTL=1 << 41)) == (CopyProgress(0, 0, [(b"a", redis_import.LONG_TTL)]), [])
-
-
 def test_an_entry_that_xnack_has_released_has_no_owner_and_is_as_old_as_possible() -> None:
     replies = [
         [[b"name", b"g", b"last-delivered-id", b"1-0"]], [b"last-generated-id", b"1-0"],
@@ -121,7 +116,7 @@ def test_a_field_that_expires_becomes_permanent_only_on_request(key_ttl_ms: int)
 def test_a_hash_is_copied_if_no_field_would_outlive_its_ttl(source: Source, fields: str) -> None:
     step, requests = copied(source)
     assert step.skipped == []
-    assert [name for request in requests for name in json.loads(cast(bytes, request[2]))] == list(fields)
+    assert [name for request in requests for name in json.loads(cast(bytes, request[7]))] == list(fields)
 
 
 def test_a_server_that_hides_the_ttls_of_fields_ends_the_import() -> None:

@@ -69,6 +69,8 @@ class Item(NamedTuple):
     elements: tuple[bytes, ...] = ()
     """An element of a hash has the form `field=value`."""
     group: Group | None = None
+    is_string: bool = False
+    """Whether a Redis string command has written the value."""
 
     @property
     def is_bound(self) -> bool:

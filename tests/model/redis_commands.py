@@ -46,7 +46,7 @@ def set_(world: World, key: str) -> tuple[Request, Effect]:
             return None
         item = Item(value, deadline_ms=draft.now_ms + ttl_ms if option == "PX" else 0)
         kept = draft.keys.get(key, item)._replace(value=value, kind="", elements=(), group=None)
-        draft.put(key, kept if option == "KEEPTTL" else item)
+        draft.put(key, (kept if option == "KEEPTTL" else item)._replace(is_string=True))
         return b"OK"
 
     return ("SET", key, value, *{"": (), "PX": ("PX", ttl_ms)}.get(option, (option,))), effect
@@ -122,7 +122,7 @@ def _fields(draft: Draft, key: str) -> dict[str, str]:
 def _store(draft: Draft, key: str, fields: dict[str, str]) -> None:
     if fields:
         value = json.dumps(fields, separators=(",", ":")).encode()
-        item = draft.keys.get(key, Item(b""))._replace(value=value)
+        item = draft.keys.get(key, Item(b""))._replace(value=value, is_string=False)
         if item.kind or len(value) > HASH_BYTES_MAX:
             item = item._replace(kind="hash", elements=tuple(sorted("=".join(one).encode() for one in fields.items())))
         draft.put(key, item)
@@ -156,6 +156,50 @@ def hdel(world: World, key: str) -> tuple[Request, Effect]:
         return 1
 
     return ("HDEL", key, name), effect
+
+
+def bitfield(world: World, key: str) -> tuple[Request, Effect]:
+    """Replace the first byte with a digit."""
+    digit = world.pick(b"12")
+
+    def effect(draft: Draft) -> list[int]:
+        old = _plain_value(draft, key) or b"\0"
+        if old[0] != digit:
+            draft.put(key, draft.keys.get(key, Item(b""))._replace(value=bytes([digit]) + old[1:]))
+        return [old[0]]
+
+    return ("BITFIELD", key, "SET", "u8", 0, digit), effect
+
+
+def bitop(world: World, key: str) -> tuple[Request, Effect]:
+    source = world.key()
+
+    def effect(draft: Draft) -> int:
+        value = _plain_value(draft, source) or b""
+        _ = draft.put(key, Item(value, is_string=True)) if value else draft.delete(key)
+        return len(value)
+
+    return ("BITOP", "OR", key, source), effect
+
+
+def bitcount(_: World, key: str) -> tuple[Request, Effect]:
+    return ("BITCOUNT", key), lambda draft: sum(map(int.bit_count, _plain_value(draft, key) or b""))
+
+
+def set_like_hash(_: World, key: str) -> tuple[Request, Effect]:
+    item = Item(b'{"g":"8"}', is_string=True)
+    return ("SET", key, item.value), lambda draft: draft.put(key, item) and b"OK"
+
+
+def type_(_: World, key: str) -> tuple[Request, Effect]:
+    def effect(draft: Draft) -> bytes:
+        item = draft.keys.get(key, Item(b"", kind="none"))
+        return item.kind.encode() or (b"hash" if item.value.startswith(b"{") and not item.is_string else b"string")
+
+    return ("TYPE", key), effect
+
+
+BITMAP_COMMANDS: list[Command] = [bitfield, bitop, bitcount, set_like_hash, type_, type_]
 
 
 def _new_element(world: World) -> bytes:

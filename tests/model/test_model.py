@@ -21,6 +21,10 @@ def test_a_short_run_with_contended_transactions_agrees_too(effort: float) -> No
     assert run(seed=100, steps=round(60 * effort), without=["large_commit"])["contended"]
 
 
+def test_a_short_run_with_bitmaps_and_types_agrees_too(effort: float) -> None:
+    run(seed=200, steps=round(60 * effort))
+
+
 @pytest.mark.long
 def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
     counts = sum((run(seed, steps=150) for seed in (1, 2, 3, 4, 101)), Counter[str]())
@@ -28,6 +32,6 @@ def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52, 151])
+@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52, 151, 201, 251])
 def test_longer_runs_agree_too(seed: int) -> None:
     run(seed, steps=300)

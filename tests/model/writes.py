@@ -33,6 +33,7 @@ from tests.model.model import (
     has_summary,
 )
 from tests.model.redis_commands import (
+    BITMAP_COMMANDS,
     COMMANDS,
     LARGE_VALUES,
     Command,
@@ -480,6 +481,7 @@ def _redis(
 ) -> None:
     """Run `count` random commands as one atomic write. `send` returns their replies."""
     commands = COMMANDS + [collection, consumer_group, *others] * (len(COMMANDS) if world.has_collections else 0)
+    commands += BITMAP_COMMANDS * (len(commands) // len(BITMAP_COMMANDS) if world.has_bitmaps else 0)
     world.select(3 if world.has_collections and not is_large and world.chance(0.25) else 0)
     calls = [world.pick(commands)(world, world.key()) for _ in range(count)]
     if is_large:

@@ -154,6 +154,8 @@ FAST: dict[str, str] = {
             "GET own/a", "SET own/a 1", "SETNX own/a 1", "SETEX own/a 9 1", "PSETEX own/a 9999 1", "MGET own/a own/b",
             "MSET own/a 1", "MSETNX own/c 1", "GETSET own/a 1", "GETDEL own/a", "GETEX own/a EX 9", "APPEND own/a 1",
             "STRLEN own/a", "GETRANGE own/a 0 1", "SUBSTR own/a 0 1", "SETRANGE own/a 0 1",
+            "SETBIT own/bits 0 1", "GETBIT own/bits 0", "BITCOUNT own/bits", "BITPOS own/bits 1",
+            "BITOP NOT own/bits own/bits", "BITFIELD own/bits SET u8 0 1", "BITFIELD_RO own/bits GET u8 0",
             "INCR own/n", "DECR own/n", "INCRBY own/n 1", "DECRBY own/n 1", "INCRBYFLOAT own/n 1",
             "HSET own/h a 1", "HMSET own/h a 1", "HSETNX own/h b 1", "HGET own/h a", "HMGET own/h a", "HGETALL own/h",
             "HDEL own/h b", "HLEN own/h", "HSTRLEN own/h a", "HEXISTS own/h a", "HKEYS own/h", "HVALS own/h",

@@ -39,7 +39,6 @@ _HYPERLOGLOG = (b"HYLL\0", b"HYLL\1")
 """The beginnings of a dense and a sparse HyperLogLog, whose type in Redis is string."""
 EXISTS = "a key that already has a different value in VaultDB"
 EXPIRING_FIELDS = "a hash with fields that expire"
-LONG_TTL = "a key that expires in more than ten years"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
 _RATE_LIMITED = re.compile(r"is limited to [1-9]\d* [a-z ]+ a second")
@@ -212,20 +211,50 @@ class _CollectionCopier:
 
 def _write(target: ImportTarget, entries: Sequence[_Entry], *, overwrite: bool) -> list[str | None]:
     """Write the entries. Returns, for each, None if it was written or else the reason why not."""
-    only_new: list[str] = [] if overwrite else ["NX"]
-    requests: list[RedisRequest] = []
-    for key, value, left_ms, _ in entries:
-        requests.append(["SET", key, value, *only_new, *_ttl("PX", left_ms)])
-    replies = target.pipeline(requests)
+    replies = target.pipeline([_first_write(entry, overwrite=overwrite) for entry in entries])
     # An existing key with the same value counts as copied: an interrupted import, or a write whose reply was lost, put
     # it there.
-    there = [number for number, reply in enumerate(replies) if reply is None]
-    requests = []
-    for key, value, left_ms, _ in _in_stored_order(target, [entries[number] for number in there]):
-        requests.append(["VAULT.TXN", "IF", "VALUE", key, "=", value, "THEN", "PUT", key, value, *_ttl("TTL", left_ms)])
-    for number, reply in zip(there, target.pipeline(requests) if requests else [], strict=True):
-        replies[number] = reply if isinstance(reply, hiredis.ReplyError) or reply[1] else EXISTS
-    return [None if reply == b"OK" or isinstance(reply, list) else str(reply) for reply in replies]
+    if there := [number for number, reply in enumerate(replies) if _has_failed_condition(reply)]:
+        requests = [*map(_repeated_write, _in_stored_order(target, [entries[number] for number in there]))]
+        for number, reply in zip(there, target.pipeline(requests), strict=True):
+            replies[number] = EXISTS if _has_failed_condition(reply) else reply
+    done = (number for number, reply in enumerate(replies) if isinstance(reply, list))  # by VAULT.TXN
+    if unfinished := [number for number in done if _lacks_ttl(entries[number])]:
+        lacking = [entries[number] for number in unfinished]
+        requests = [["PEXPIRE", one.key, one.left_ms] if one.left_ms > 0 else ["PERSIST", one.key] for one in lacking]
+        for number, reply in zip(unfinished, target.pipeline(requests), strict=True):
+            replies[number] = reply
+    return [str(reply) if isinstance(reply, hiredis.ReplyError | str) else None for reply in replies]
+
+
+def _first_write(entry: _Entry, *, overwrite: bool) -> RedisRequest:
+    """SET would make a hash a string, so a hash is written like a value over HTTP."""
+    if entry.is_hash:
+        return ["VAULT.TXN", *(() if overwrite else ("IF", "MISSING", entry.key)), "THEN", *_put(entry)]
+    return ["SET", entry.key, entry.value, *(() if overwrite else ("NX",)), *_ttl("PX", entry.left_ms)]
+
+
+def _repeated_write(entry: _Entry) -> RedisRequest:
+    """Return a request that succeeds if the key has this value already, and then renews its ttl if it can."""
+    then = ["GET", entry.key] if _would_become_hash(entry) else _put(entry)
+    return ["VAULT.TXN", "IF", "VALUE", entry.key, "=", entry.value, "THEN", *then]
+
+
+def _put(entry: _Entry) -> RedisRequest:
+    return ["PUT", entry.key, entry.value, *_ttl("TTL", min(entry.left_ms, limits.TTL_MS_MAX))]
+
+
+def _would_become_hash(entry: _Entry) -> bool:
+    return not entry.is_hash and hashes.decode_hash(entry.value) is not None
+
+
+def _lacks_ttl(entry: _Entry) -> bool:
+    """Return whether VAULT.TXN has been unable to give the key its ttl."""
+    return entry.left_ms > limits.TTL_MS_MAX or _would_become_hash(entry)
+
+
+def _has_failed_condition(reply: Any) -> bool:
+    return reply is None or (isinstance(reply, list) and not reply[1])
 
 
 def _in_stored_order(target: ImportTarget, entries: Sequence[_Entry]) -> Iterator[_Entry]:
@@ -353,12 +382,10 @@ def _entry(key: bytes, fetched: _Fetched) -> _Entry | bytes | None:
         raise ValueError(f"a {kind.decode()}")
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
         raise ValueError(f"a key that is empty or longer than {limits.KEY_BYTES_MAX // limits.KIB} KiB")
-    if left_ms > limits.TTL_MS_MAX:
-        raise ValueError(LONG_TTL)
     if isinstance(value, list):
         value = hashes.encode_hash(as_dict(value))
     if not isinstance(value, bytes) or len(value) > limits.VALUE_BYTES_MAX:
         if kind in KINDS:
             return bytes(kind)
         raise ValueError(f"a value of more than {limits.VALUE_BYTES_MAX // limits.MIB} MiB")
-    return _Entry(key, value, left_ms, kind == b"hash")
+    return _Entry(key, value, min(left_ms, limits.REDIS_TTL_MS_MAX), kind == b"hash")

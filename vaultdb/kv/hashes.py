@@ -5,6 +5,9 @@
 Any program can therefore read a hash over HTTP, and a value stored over HTTP in this form is a hash. Bytes that are not
 valid UTF-8 are written as the lone surrogates \\udc80 to \\udcff, as Python does for file names. An empty object is not
 a hash. The state machine treats hashes as ordinary values.
+
+A string that a Redis command writes may have the same form. It is then stored with a *mark* (store.py), which decides
+only its type. Any other write of the key removes the mark. A string of another form needs none, but may have one.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ _quoted: Callable[[str], str] = json.encoder.encode_basestring
 _LOSSLESS = "surrogateescape"
 _FLAT_OBJECT = re.compile(rb'\{(?:[^"\[{]++|"(?:[^"\\]++|\\.)*+")*+')
 """Matches a JSON object that contains no array or object. Decoding those can take fifty times their size in memory."""
+_ENDINGS = (b'"}', b" }", b"\n}", b"\r}", b"\t}")
 _UNCHECKED_BRACKETS_MAX = 1_000
 _DECODED_HASH_BYTES, _DECODED_FIELD_BYTES = 500, 120
 """Estimates of the memory that Python objects add to a cached hash, and to each of its fields."""
@@ -106,6 +110,11 @@ def encode_hash(fields: Fields) -> bytes:
         for name, value in fields.items()
     ]
     return f"{{{','.join(members)}}}".encode(errors="backslashreplace")
+
+
+def resembles_hash(value: bytes) -> bool:
+    """Return whether a value begins and ends like a hash. This is far cheaper than decoding it."""
+    return value.startswith(b"{") and value.endswith(_ENDINGS)
 
 
 def decode_hash(value: bytes) -> Fields | None:

@@ -3,6 +3,9 @@
     {"vaultdb_type":"zset","part":0,"more":false,"ttl_ms":5000,"elements":[["a",1.5],[{"base64":"/w=="},"inf"]]}
 
 A part has rows in one or more *sections*, whose shapes are in SHAPES. Only the last part has a ttl.
+
+A marked string (hashes.py) has "redis_string":true. Unless it has a ttl, its element is in the field "value", where
+programs that read an export find the value of any other key.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from msgspec import MsgspecError, convert, json
 from vaultdb import limits
 
 TYPE_FIELD = "vaultdb_type"
+_MARK_FIELD = "redis_string"
 ELEMENTS, COUNTERS, GROUPS, CONSUMERS, PENDING = "elements", "counters", "groups", "consumers", "pending"
 ROWS_MAX = 4_000
 BYTES_MAX = 256 * limits.KIB
@@ -37,11 +41,15 @@ class Part(NamedTuple):
     more: bool
     sections: dict[str, list[Any]]
     ttl_ms: int = 0
+    is_marked: bool = False
 
     def packed(self) -> bytes:
         head = {TYPE_FIELD: self.kind, "part": self.number, "more": self.more}
         ttl = {"ttl_ms": self.ttl_ms} if self.ttl_ms else {}
-        return json.encode(head | ttl | {name: to_json(rows) for name, rows in self.sections.items()})
+        body = {name: to_json(rows) for name, rows in self.sections.items()}
+        if self.is_marked:
+            body = {_MARK_FIELD: True} | (body if ttl else {"value": body[ELEMENTS][0]})
+        return json.encode(head | ttl | body)
 
 
 def temporary_keys(key: bytes) -> list[bytes]:
@@ -146,6 +154,9 @@ def parse(text: bytes, paced: Callable[[Iterable[Any]], Iterator[Any]] = iter) -
         kind = convert(fields.pop(TYPE_FIELD, ""), str)
         number, ttl_ms = _count(fields.pop("part", 0)), _count(fields.pop("ttl_ms", 0))
         more = convert(fields.pop("more", False), bool)
+        is_marked = kind == "string" and convert(fields.pop(_MARK_FIELD, False), bool)
+        if kind == "string" and "value" in fields and ELEMENTS not in fields:
+            fields[ELEMENTS] = [fields.pop("value")]
         if kind not in SHAPES:
             raise ValueError(f"{TYPE_FIELD} must be one of {', '.join(SHAPES)}")
         if unknown := fields.keys() - SHAPES[kind].keys():
@@ -161,6 +172,4 @@ def parse(text: bytes, paced: Callable[[Iterable[Any]], Iterator[Any]] = iter) -
         raise ValueError("a string must have one part with one element")
     if ttl_ms and more:
         raise ValueError("only the last part of a key can have a TTL")
-    if ttl_ms > limits.TTL_MS_MAX:
-        raise ValueError(f"the key expires in more than ten years; remove ttl_ms, or lower it to {limits.TTL_MS_MAX}")
-    return Part(kind, number, more, sections, ttl_ms)
+    return Part(kind, number, more, sections, min(ttl_ms, limits.REDIS_TTL_MS_MAX), is_marked)

@@ -19,18 +19,32 @@ Either `deadline_ms` or `lease` is 0. It is a plain tuple for speed, because eve
 a value. It reaches the api as a list.
 
 A collection (pages.py) is (summary, revision, deadline_ms, lease, root). Both `deadline_ms` and `lease` may then be 0.
+A marked string (hashes.py) has the same form, with STRING_MARK in place of the root.
 """
 VALUE_FIELD: Final = 0
 REVISION_FIELD: Final = 1
 ROOT_FIELD: Final = 4
 """The positions of the fields in a Versioned."""
 COLLECTION_FIELDS: Final = 5
-"""The length of a Versioned that is a collection."""
+"""The length of a Versioned that is a collection or a marked string."""
+STRING_MARK: Final = b"s"
 
 
 def root_of(versioned: Sequence[Any] | None) -> bytes:
     """Return the root of a collection, or b"" for any other value and for a missing key."""
-    return versioned[ROOT_FIELD] if versioned is not None and len(versioned) == COLLECTION_FIELDS else b""
+    if versioned is None or len(versioned) != COLLECTION_FIELDS:
+        return b""
+    return b"" if versioned[ROOT_FIELD] == STRING_MARK else versioned[ROOT_FIELD]
+
+
+def root_or_mark(versioned: Sequence[Any]) -> bytes:
+    """Return the root of a collection, STRING_MARK for a marked string, or b"" for any other value."""
+    return versioned[ROOT_FIELD] if len(versioned) == COLLECTION_FIELDS else b""
+
+
+def is_collection(versioned: Sequence[Any]) -> bool:
+    """Unlike `root_of`, this also works for the result of GET, which leaves out the root."""
+    return len(versioned) == COLLECTION_FIELDS and versioned[ROOT_FIELD] != STRING_MARK
 
 
 def stored_bytes(versioned: Sequence[Any]) -> int:

@@ -23,6 +23,8 @@ def fill(wire, count):
         "XACK stream g 1-0", "XCLAIM stream g b 0 3-2 IDLE 9000000 RETRYCOUNT 7", "XDEL stream 2-1",
         "XGROUP CREATE empty g $ MKSTREAM", "XADD trimmed MAXLEN 0 5-5 f v", "ZADD zset inf high -inf low 1e-300 tiny",
         "SET text x EX 90000", "SET plain y", "EXPIRE list 90000", "EXPIRE stream 90000",
+        'SET like-hash {"f":"1"}', 'SET like-hash-expiring {"f":"1"} EX 90000', "HSET old-hash f 1", "SET old-text x",
+        *(f"EXPIRE {key} 3600000000" for key in ("old-hash", "old-text", "zset")),
     ]  # fmt: skip
     replies = wire.ask_all([
         *map(str.split, lines), ("RPUSH", "odd", *ODD, b"\0" * 2**20), ("SADD", "set", *ODD),

@@ -51,6 +51,15 @@ TEMPLATES = {
         XCLAIM key group consumer 0 id id FORCE; XAUTOCLAIM key group consumer idle edge [COUNT count] [JUSTID]""",
 }
 """For each type, commands with an optional weight. Lower-case words are chosen by `Generator.words`."""
+NEWER_TEMPLATES = {
+    "bitmap": """
+        4 SETBIT key offset 0|1|1; GETBIT key offset; 2 BITCOUNT key [place] [place BIT|byte]; BITCOUNT key place place;
+        3 BITPOS key 0|1 [place] [place BIT|byte]; BITPOS key 0|1 place place; BITOP AND|or|XOR key key [key] [key];
+        BITOP NOT key key; 6 BITFIELD key field [field] [field] [field]; BITFIELD_RO key [GET width offset] [field];
+        2 GET|STRLEN key; SET key member; BITFIELD key SET i8 0 -1 SET i8 #1 -1; DEL key; LPUSH c member""",
+    "rank": "3 ZADD key 1|2.5|-inf member; 6 ZRANK|ZREVRANK key member [WITHSCORE]",
+}
+"""The same for the commands that are compared with Valkey 9, because they have changed since Redis 7.0."""
 _GENERIC = "TYPE|EXISTS|PERSIST|DEL key; RENAME|RENAMENX key key; COPY key key [REPLACE]; EXPIRE key 9000 NX|XX"
 _WRONG = ["", "x", "-1", "0", "1.5", " 1", "+1", "(", "nan", "-", "+", "$", ">", "COUNT", "LIMIT", "9" * 20]
 _WORDS = {
@@ -59,6 +68,10 @@ _WORDS = {
     "signed": range(-2, 4),
     "index": [0, 0, -1, -1, 99, -99, *range(-12, 25)],
     "score": ["inf", "-inf", "+Infinity", "0.1", "-2.5", "1e20", "0x10", ".5", "3e-7", *range(-2, 6), 1, 1],
+    "offset": [*range(40), 100, "#0", "#1", "#3"],
+    "place": [0, -1, 999, -999, *range(-20, 20)],
+    "width": ["u1", "i1", "u3", "i5", "u8", "i8", "i17", "u63", "i64", "i64", "u64"],
+    "operand": [*range(-3, 4), 127, -129, 256, 2**40, 2**62, -(2**62), 2**63 - 1],
     "timeout": ["0.001"],
     "idle": [0, 0, 5_000_000],
     "end": ["LEFT", "right"],
@@ -78,7 +91,8 @@ def is_accepted(request):
 class Generator:
     def __init__(self, rng, kinds):
         self.rng, self.time, self.templates = rng, 1, []
-        for template in ";".join(TEMPLATES[kind] for kind in kinds).split(";"):
+        self.is_newer = NEWER_TEMPLATES.keys() >= set(kinds)
+        for template in ";".join((TEMPLATES | NEWER_TEMPLATES)[kind] for kind in kinds).split(";"):
             weight, text = re.fullmatch(r"\s*(\d?) ?(.*)", template).groups()
             self.templates += [text] * int(weight or 1)
 
@@ -92,7 +106,8 @@ class Generator:
             words[at : at + rng.randrange(2)] = rng.choices(_WRONG, k=rng.randrange(2))
         request = [str(word).encode() for word in words]
         has_empty_key = is_accepted(request) and b"" in lookup_command(request).keys_of(request[1:])
-        return self.request() if has_empty_key else request
+        is_too_new = request[0] in (b"ZRANK", b"ZREVRANK") and len(request) > 3 and not self.is_newer
+        return self.request() if has_empty_key or is_too_new else request
 
     def expand(self, template):
         return [word for part in template.split() for word in self.words(self.rng.choice(part.split("|")))]
@@ -108,6 +123,11 @@ class Generator:
                 return self.expand(rng.choice(["1 key", "2 key key", "3 key key key"]))
             case "pair" | "scored":
                 return self.expand("member member" if name == "pair" else "score member")
+            case "field":
+                overflow = rng.choice(["", "OVERFLOW WRAP|sat|SAT|FAIL "])
+                return self.expand(
+                    overflow + rng.choice(["GET width offset", *["SET|INCRBY width offset operand"] * 3])
+                )
             case "bound":
                 return [f"{rng.choice(['', '('])}{rng.choice(_WORDS['score'])}"]
             case "lex":

@@ -1,4 +1,5 @@
-"""Random commands for collections get the same replies as from Redis 7.0, down to their RESP types.
+"""Random commands for collections get the same replies as from Redis 7.0, down to their RESP types. Those
+for bitmaps, and the options that are newer, get the same replies as from Valkey 9.
 
 The pages are so small that trees split and merge all the time. VAULTDB_SEEDS sets the number of runs of each case.
 """
@@ -14,7 +15,7 @@ from contextlib import closing
 import pytest
 
 from tests.api.resp.lua import test_execution
-from tests.api.resp.random_commands import TEMPLATES, Generator, is_accepted, read_reply, specified
+from tests.api.resp.random_commands import NEWER_TEMPLATES, TEMPLATES, Generator, is_accepted, read_reply, specified
 from tests.api.resp.redis_server import PROGRAM, redis_server
 from tests.api.resp.wire import Wire, encoded
 from tests.btree.store import use_tiny_pages
@@ -23,6 +24,7 @@ from vaultdb.api.resp.commands import COMMANDS
 pytestmark = [pytest.mark.long, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
 
 run = test_execution.run
+SEEDS = range(int(os.environ.get("VAULTDB_SEEDS", "2")))
 SCRIPT = "redis.setresp(%d) return redis.pcall(unpack(ARGV))"
 
 
@@ -44,6 +46,7 @@ def test_every_command_of_redis_exists_and_is_generated(redis_port):
             if b"|" in name:
                 assert name in command.subcommands.usages
             else:
+                arity = -arity if name in (b"zrank", b"zrevrank") else arity  # WITHSCORE is newer.
                 assert (command.arity, *command.key_positions) == (arity, *positions), name
                 assert (command.writes, command.blocks) == (b"write" in flags, b"blocking" in flags), name
 
@@ -85,10 +88,20 @@ class BothServers:
             assert ours == theirs == [b":%d" % (len(members) // 2)]
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("VAULTDB_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("kind", [*TEMPLATES, "mixed"])
 def test_random_commands(run, redis_port, monkeypatch, kind, seed):
     use_tiny_pages(monkeypatch)
+    compare_random_commands(run, redis_port, kind, seed)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("kind", NEWER_TEMPLATES)
+def test_newer_random_commands(run, valkey_port, kind, seed):
+    compare_random_commands(run, valkey_port, kind, seed)
+
+
+def compare_random_commands(run, redis_port, kind, seed):
     rng, protocol = random.Random(seed), 2 + seed % 2
     database = 7 * ((seed + len(kind)) % 2)
     generator = Generator(rng, TEMPLATES if kind == "mixed" else [kind])

@@ -561,18 +561,11 @@ def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> No
 
 
 def test_refusals_name_the_limit() -> None:
-    """Catches: SET … EX 2147483647 failed with "invalid expire time", without naming the limit."""
-
     async def run() -> None:
         client = Client()
         await client.ask(("SET", "a", "x"), ("HSET", "h", "f", "x"))
         value = "x" * limits.VALUE_BYTES_MAX
-        ttl = f"the maximum is {limits.TTL_MS_MAX // 1_000} seconds (ten years)"
         for request, limit in (
-            (("SET", "a", "x", "EX", 2**31 - 1), f"-ERR invalid expire time in 'set' command: {ttl}"),
-            (("PSETEX", "a", 2**40, "x"), f"-ERR invalid expire time in 'psetex' command: {ttl}"),
-            (("GETEX", "a", "EXAT", 2**40), f"-ERR invalid expire time in 'getex' command: {ttl}"),
-            (("EXPIRE", "a", 2**31 - 1), f"-ERR invalid expire time in 'expire' command: {ttl}"),
             (("APPEND", "a", value), "1048576 bytes"),
             (("SETRANGE", "a", len(value), "x"), "1048576 bytes"),
             (("HSET", "h", "f", value + "x"), "1048576 bytes"),

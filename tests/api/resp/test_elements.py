@@ -125,6 +125,8 @@ def test_an_export_is_imported_unchanged(node, wire, tmp_path):
         node.launch("import", file, "--prefix", "__redis_db4__/")
         assert differing(expected, contents(copy)) == []
     assert node.launch("export", "-", "--prefix", "__redis_db3__/text").stdout.endswith('"value": "x"}\n')
+    lines = node.launch("export", "-", "--prefix", "__redis_db3__/like-hash").stdout.splitlines()
+    assert [(line["value"], line["redis_string"]) for line in map(json.loads, lines)] == [('{"f":"1"}', True)] * 2
 
 
 def test_an_export_shows_one_revision(node, wire):

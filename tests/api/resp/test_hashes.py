@@ -7,7 +7,6 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.kv.hashes import decode_hash, encode_hash
 
 
@@ -28,9 +27,8 @@ def test_the_stored_format_is_stable() -> None:
 def test_other_values_are_not_taken_for_hashes() -> None:
     deep = b'{"a":' * 9_999 + b'"}'
     for value in (b"", b"{}", b'{"a":1}', b'{"a":{"b":"c"}}', b'{"a" "b"}', b'{"a":"\\ud800"}', b'["a"]', deep):
-        assert type_of(value) == b"string", value
-    assert type_of(b'{ "a" : "b" , "c":"d" }') == b"hash"
-    assert type_of(None) == b"none"
+        assert decode_hash(value) is None, value
+    assert decode_hash(b'{ "a" : "b" , "c":"d" }') == {b"a": b"b", b"c": b"d"}
 
 
 def test_a_value_of_nested_arrays_is_not_decoded(monkeypatch) -> None:

@@ -131,17 +131,13 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     source.lpush("odd:list", "x" * (1 << 23))
     source.set("odd:large", b"x" * ((1 << 20) + 1))
     source.set("odd:good", "x")
-    source.set("odd:long", "x", ex=11 * 366 * 24 * 3600)
     try:
         done = node.launch("import-redis", url_of(source), "--match", "odd:*", is_checked=False)
     finally:
-        source.delete("odd:list", "odd:large", "odd:good", "odd:long")
+        source.delete("odd:list", "odd:large", "odd:good")
     assert done.returncode == 1
-    assert "shorten it with EXPIRE" in done.stderr
-    long = "a key that expires in more than ten years"
     messages = [
         "copied: 1",
-        f"left out, {long}: 1",
         "left out, a value of more than 1 MiB: 1",
         "left out, an element of more than 1 MiB: 1",
     ]
@@ -150,7 +146,6 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     assert named == {
         "left out: odd:list (an element of more than 1 MiB)",
         "left out: odd:large (a value of more than 1 MiB)",
-        f"left out: odd:long ({long})",
     }
     assert target.keys() == [b"odd:good"]
 

@@ -29,6 +29,7 @@ KEYS = st.sampled_from([b"a", b"b", b"c", b"\xff\x00"])
 VALUES = st.sampled_from(
     [b"", b"0", b"1", b"-7", b"10", b"3.5", b"-0.25", b"x", b" 1", b"%d" % (2**63 - 1), b"hello\r\nworld", b"1e2"]
 )
+STRINGS = VALUES | st.just(b'{"f":"1"}')
 PARTS = st.sampled_from([b"", b"x", b".5", b" ", b"\xff"])
 """Fragments to append. They contain no leading digits, because 0 and 7 would give 07, which is a number here but not in
 Redis.
@@ -36,7 +37,7 @@ Redis.
 NUMBERS = st.sampled_from(
     ["0", "1", "2", "-1", "-3", "5", "100", "x", "", "9223372036854775807", "-9223372036854775808"]
 )
-TTLS = ("1000", "5000", "100000")
+TTLS = ("1000", "5000", "100000", "9000000")
 TIMES = st.sampled_from([*TTLS, "0", "-1", "x", "1.5"])
 DATES = st.sampled_from(["1", "in a year", "0", "x"])
 TIMED = ("ttl", "pttl", "expiretime", "pexpiretime")
@@ -69,8 +70,8 @@ SET_OPTIONS = options(words("NX", "xx", "GET", "KEEPTTL", "bogus"), timed("EX", 
 PLAIN = st.one_of(
     command("GET", KEYS),
     command("get", KEYS),
-    command("SET", KEYS, VALUES),
-    extended(command("SET", KEYS, VALUES), SET_OPTIONS),
+    command("SET", KEYS, STRINGS),
+    extended(command("SET", KEYS, STRINGS), SET_OPTIONS),
     command("SETNX", KEYS, VALUES),
     command("SETEX", KEYS, TIMES, VALUES),
     command("PSETEX", KEYS, st.sampled_from(["1000000", "0", "x"]), VALUES),
@@ -78,7 +79,7 @@ PLAIN = st.one_of(
     command("GETDEL", KEYS),
     extended(command("GETEX", KEYS), options(words("PERSIST", "NX"), timed("EX", "PX"), timed("EXAT", times=DATES))),
     command("MGET", KEYS, KEYS, KEYS),
-    command("MSET", KEYS, VALUES, KEYS, VALUES),
+    command("MSET", KEYS, VALUES, KEYS, STRINGS),
     command("MSET", KEYS, VALUES, KEYS),
     command("MSETNX", KEYS, VALUES, KEYS, VALUES),
     command("APPEND", KEYS, PARTS),

@@ -20,9 +20,9 @@ def test_commands_count_however_they_are_sent_but_probes_do_not(run):
         await ask(client, "CLIENT MAINT_NOTIFICATIONS ON", "CLUSTER SLOTS", "CONFIG HELP", "GET", "s3cr3t")
         assert unsupported.total == 0
         await ask(client, "pfadd k v", "MULTI", "PFADD k v", "EXEC", "ACL LIST")
-        await ask(client, "CLIENT REPLY SKIP", "SETBIT k 1 1", "MULTI", "EVAL \"redis.call('SORT', 'k')\" 0", "EXEC")
+        await ask(client, "CLIENT REPLY SKIP", "DUMP k", "MULTI", "EVAL \"redis.call('SORT', 'k')\" 0", "EXEC")
         counts = {one["command"]: one["count"] for one in unsupported.status()}
-        assert counts == {"PFADD": 2, "ACL LIST": 1, "SETBIT": 1, "a command in a script": 1}
+        assert counts == {"PFADD": 2, "ACL LIST": 1, "DUMP": 1, "a command in a script": 1}
         await ask(client, *[letter * length for letter in "xy" for length in range(1, 30)])
         assert len(unsupported.status()) == limits.UNSUPPORTED_COMMANDS_MAX
 
@@ -32,7 +32,7 @@ def test_commands_count_however_they_are_sent_but_probes_do_not(run):
 def test_only_clients_that_have_logged_in_count():
     async def scenario(ports):
         client = await PatientClient.logged_in(ports, "root")
-        await ask(client, "PFADD k v", "RESET", "SETBIT k 1 1")
+        await ask(client, "PFADD k v", "RESET", "DUMP k")
         assert [(one["command"], one["client"]) for one in client.connections.unsupported.status()] == [
             ("PFADD", "root")
         ]

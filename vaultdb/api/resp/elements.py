@@ -43,13 +43,16 @@ class KeyFilter:
         self._pattern, self._kind = GlobPattern(pattern or b"*"), kind
         self.prefix = self._pattern.prefix
 
-    def __call__(self, key: bytes, value: bytes | None) -> bool:
+    def __call__(self, key: bytes, value: bytes | None) -> bool | None:
+        """Return None if the answer depends on whether the value is marked as a string."""
         return self._pattern.matches(key) and (not self._kind or self._has_kind(value or b""))
 
-    def _has_kind(self, value: bytes) -> bool:
+    def _has_kind(self, value: bytes) -> bool | None:
         if summary := parse_summary(value):
             return summary.kind == self._kind
-        return self._kind in ("string", "hash") and (decode_hash(value) is None) == (self._kind == "string")
+        if self._kind in ("string", "hash") and decode_hash(value) is not None:
+            return None
+        return self._kind == "string"
 
 
 class ElementReader:
@@ -73,7 +76,7 @@ class ElementReader:
         """Return the consumers of a group, and its `limit` oldest pending entries."""
         return await run_suspendable(lambda: self._group(name, limit))
 
-    async def export(self) -> AsyncIterator[bytes]:
+    async def export(self, *, with_ttl: bool) -> AsyncIterator[bytes]:
         """Yield the packed parts of the key."""
         item = cast(BufferedValue, self._buffer.peek(self._key))
         if self._collection is None:
@@ -82,7 +85,8 @@ class ElementReader:
             rest = parts.split(self._collection.kind, self._rows(self._collection.kind, len(self._collection)))
         while (part := await run_suspendable(lambda: next(rest))).more:
             yield part.packed()
-        yield part._replace(ttl_ms=min(self._buffer.ttl_ms(item) or 0, limits.TTL_MS_MAX)).packed()
+        ttl_ms = min(self._buffer.ttl_ms(item) or 0, limits.REDIS_TTL_MS_MAX) if with_ttl else 0
+        yield part._replace(ttl_ms=ttl_ms, is_marked=item.is_marked and decode_hash(item.value) is not None).packed()
 
     def _page(self, start: int | str | None, limit: int, reverse: bool) -> dict[str, Any]:
         if isinstance(start, str):

@@ -30,7 +30,7 @@ from vaultdb.errors import (
     Unknown,
     VaultError,
 )
-from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
+from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD, is_collection
 
 Reply = Any
 """A reply before encoding: bytes, int, float, None, EncodedReply, Blocked, or a list or dict of these."""
@@ -219,7 +219,9 @@ def get_replies(found: Sequence[Sequence[Any] | None], protocol: int) -> bytes:
         if one is None:
             return null_reply(protocol)
         value = one[VALUE_FIELD]
-        return error(WRONG_TYPE) if len(one) == COLLECTION_FIELDS else b"$%d\r\n%b\r\n" % (len(value), value)
+        if len(one) == COLLECTION_FIELDS and is_collection(one):
+            return error(WRONG_TYPE)
+        return b"$%d\r\n%b\r\n" % (len(value), value)
     if COLLECTION_FIELDS in map(len, filter(None, found)):
         return b"".join([get_replies((one,), protocol) for one in found])
     return bulk_strings(found, protocol)

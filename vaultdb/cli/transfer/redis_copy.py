@@ -93,8 +93,6 @@ def run(
         click.echo("To replace such keys, use --overwrite; to keep both, use --prefix.", err=True)
     if redis_import.EXPIRING_FIELDS in skipped:
         click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
-    if redis_import.LONG_TTL in skipped:
-        click.echo("To copy such keys, remove their TTL in Redis with PERSIST, or shorten it with EXPIRE.", err=True)
     if redis_source.inspect(address, trust) != before:
         raise Unavailable(f"{_CHANGED} during the import, so keys may have been missed; run it again with --overwrite")
     return not skipped

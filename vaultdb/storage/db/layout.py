@@ -26,7 +26,7 @@
     0x01  data          the key                       flags, 1 byte; revision, 7 bytes; with flag 1 a deadline (log
                                                       time, ms), 8 bytes; with flag 2 a lease, 8 bytes; with flag 4
                                                       (command format 7) the size of a collection's root, 4 bytes, and
-                                                      the root (kv/pages.py); the value
+                                                      the root (kv/pages.py) or a string's mark (kv/store.py); the value
     0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases, pages
     0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
@@ -58,7 +58,7 @@ import struct
 from typing import Final
 
 from vaultdb.kv import rows
-from vaultdb.kv.store import Versioned, root_of
+from vaultdb.kv.store import Versioned, root_or_mark
 
 FORMAT_VERSION = 2
 FORMATS_READ = (1, 2)
@@ -202,7 +202,7 @@ def encode(versioned: Versioned) -> bytes:
         value, revision = versioned
         return revision.to_bytes(HEADER_BYTES, "big") + value
     value, revision, deadline_ms, lease = versioned[:4]
-    root = root_of(versioned)
+    root = root_or_mark(versioned)
     flags = (_DEADLINE if deadline_ms else 0) | (_LEASE if lease else 0) | (_COLLECTION if root else 0)
     parts = [(flags << _FLAGS_SHIFT | revision).to_bytes(HEADER_BYTES, "big")]
     parts += [bound.to_bytes(_BOUND_BYTES, "big") for bound in (deadline_ms, lease) if bound]

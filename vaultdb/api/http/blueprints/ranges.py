@@ -133,7 +133,7 @@ async def scan(
         end = ndjson.continuation(cursor)
     else:
         state, cursor, examined = await current_node.scans.page(search.scan(spec), search.encode)
-        rows = [*filter(None, examined)]
+        rows = await search.matching(current_node, examined, state.revision)
         end = search.progress(len(examined)) + ndjson.continuation(search.cursor(cursor))
     page = f'{{"revision":{state.revision},"keys":[{",".join(rows)}],{end}}}\n'
     return responses.page(JSON_TYPE, page.encode(), responses.state_headers(*state))

@@ -1,4 +1,4 @@
-"""Adds the parts (kv/parts.py) of collections and expiring keys to a streamed scan."""
+"""Adds the parts (kv/parts.py) of collections, marked strings and expiring keys to a streamed scan."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import PageReader
 from vaultdb.api.model.scans import Row
 from vaultdb.api.resp.elements import ElementReader
-from vaultdb.kv.store import root_of
+from vaultdb.kv.hashes import decode_hash, resembles_hash
+from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, root_of, root_or_mark
 from vaultdb.runtime import loop_slices
 
 
@@ -18,14 +19,23 @@ async def with_parts(
     log_ms: int, has_ttls: bool, rows: list[Row], reader_of: Callable[[Sequence[bytes]], PageReader]
 ) -> AsyncIterator[list[Row] | bytes]:
     """Yield all rows, and before a key's row the lines with its parts. TTLs are counted from `log_ms`."""
-    wanted = [at for at, row in enumerate(rows) if has_ttls or (row[1] or b"").startswith(limits.COLLECTION_MARKER)]
+    wanted = [at for at, row in enumerate(rows) if has_ttls or _may_have_parts(row[1] or b"")]
     reader, start = reader_of([rows[at][0] for at in wanted]), 0
     for at, found in zip(wanted, await reader.open_view(STALE), strict=True):
-        if found is not None and (root_of(found) or (has_ttls and any(found[2:3]))):
+        if found is None:
+            continue
+        with_ttl, is_marked = bool(root_of(found)) or (has_ttls and any(found[2:3])), root_or_mark(found) == STRING_MARK
+        if is_marked:  # Decoding takes time.
+            await loop_slices.checkpoint("scan")
+        if with_ttl or (is_marked and decode_hash(found[VALUE_FIELD]) is not None):
             yield rows[start:at]
             start, key = at, rows[at][0]
-            async for part in ElementReader(reader, key, found, log_ms).export():
+            async for part in ElementReader(reader, key, found, log_ms).export(with_ttl=with_ttl):
                 yield b"{%b,%b\n" % (json_rows.member("key", key).encode(), part[1:])
                 await loop_slices.checkpoint("scan")
     async for rest in loop_slices.steps("scan", rows[start:]):
         yield rest
+
+
+def _may_have_parts(value: bytes) -> bool:
+    return value.startswith(limits.COLLECTION_MARKER) or resembles_hash(value)

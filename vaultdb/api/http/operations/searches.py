@@ -9,10 +9,13 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.api.gateway.scans import cursors
 from vaultdb.api.http.protocol import json_rows
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node, read_parts
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import Row, ScanSpec
 from vaultdb.api.resp.elements import KeyFilter
 from vaultdb.errors import BadRequest, shown
+from vaultdb.kv.store import REVISION_FIELD, STRING_MARK, root_or_mark
 from vaultdb.wire.codec import pack, unpack
 
 _DOT = "."
@@ -26,6 +29,8 @@ class Search:
         self._options = pattern, kind, keys_only
         self._filter = KeyFilter(pattern, kind)
         self._last_key: bytes | None = None
+        self._json_hashes: dict[str, tuple[bytes, int]] = {}
+        """The key and revision of each encoded row that is either a hash or a marked string."""
 
     @classmethod
     def of_cursor(cls, cursor: str) -> Search | None:
@@ -54,13 +59,29 @@ class Search:
         return spec._replace(range=narrowed, keys_only=keys_only and not kind)
 
     def encode(self, rows: list[Row]) -> list[str]:
-        """Encode each row that matches as JSON, and each of the others as an empty string."""
+        """Encode each row that may match as JSON, and each of the others as an empty string."""
         *_, keys_only = self._options
         self._last_key = rows[-1][0]
-        return [
-            json_rows.rows([(key, None if keys_only else value, revision)])[0] if self._filter(key, value) else ""
-            for key, value, revision in rows
-        ]
+        encoded = []
+        for key, value, revision in rows:
+            is_match = self._filter(key, value)
+            text = "" if is_match is False else json_rows.rows([(key, None if keys_only else value, revision)])[0]
+            if is_match is None:
+                self._json_hashes[text] = key, revision
+            encoded.append(text)
+        return encoded
+
+    async def matching(self, node: Node, encoded: list[str], revision: int) -> list[str]:
+        """Return the encoded rows that match. A scan has no marks (kv/hashes.py), so the values that look like hashes
+        are read again. One that has changed since then counts as a hash.
+        """
+        keys, level = [key for key, _ in self._json_hashes.values()], ConsistencyLevel("session", min_revision=revision)
+        parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX) if keys else []
+        current = zip(keys, [one for part in parts for one in part.found], strict=False)
+        marked = {(key, one[REVISION_FIELD]) for key, one in current if one and root_or_mark(one) == STRING_MARK}
+        wants_marked = self._options[1] == "string"
+        wrong = {text for text, version in self._json_hashes.items() if (version in marked) != wants_marked}
+        return [text for text in encoded if text and text not in wrong]
 
     def cursor(self, scan_cursor: str | None) -> str | None:
         return scan_cursor and scan_cursor + _DOT + cursors.to_base64(pack(self._options))

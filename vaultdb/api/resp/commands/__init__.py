@@ -7,6 +7,7 @@ from functools import cache, partial
 from vaultdb.api.resp.arguments import shown
 from vaultdb.api.resp.command import NATIVE_GROUP, KeyCommand, RedisCommand
 from vaultdb.api.resp.commands import (
+    bitmaps,
     clients,
     connection,
     expiry,
@@ -40,7 +41,7 @@ from vaultdb.api.resp.replies import CommandError, wrong_arity
 _FAMILIES = (
     strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, sentinel,
     clients, reads, writes, watches, lists, sets, sorted_sets, sorted_set_ranges, sorted_set_algebra, streams,
-    stream_reads, stream_groups, stream_pending, importing,
+    stream_reads, stream_groups, stream_pending, importing, bitmaps,
 )  # fmt: skip
 COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS

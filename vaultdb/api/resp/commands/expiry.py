@@ -9,7 +9,7 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand
-from vaultdb.api.resp.replies import CommandError, LimitExceeded, Reply
+from vaultdb.api.resp.replies import CommandError, Reply
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.kv import commands
 
@@ -32,14 +32,10 @@ def _ttl_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
     range.
     """
     time_ms = parse_integer(time) * _MS_PER_UNIT[unit]
-    if time_ms < commands.INTEGER_MIN:
-        raise CommandError(f"ERR invalid expire time in '{command}' command")
     ttl_ms = time_ms - (wall_ms if unit.endswith(b"AT") else 0)
-    if ttl_ms > limits.TTL_MS_MAX:
-        longest = f"the maximum is {limits.TTL_MS_MAX // 1000} seconds (ten years)"
-        refusal = LimitExceeded if ttl_ms + wall_ms <= commands.INTEGER_MAX else CommandError  # Redis refuses it too.
-        raise refusal(f"ERR invalid expire time in '{command}' command: {longest}")
-    return ttl_ms
+    if time_ms < commands.INTEGER_MIN or ttl_ms + wall_ms > commands.INTEGER_MAX:
+        raise CommandError(f"ERR invalid expire time in '{command}' command")
+    return min(ttl_ms, limits.REDIS_TTL_MS_MAX)
 
 
 def _expire_command(name: str, unit: bytes) -> KeyCommand:

@@ -36,20 +36,10 @@ from vaultdb.btree.pages import leaf
 from vaultdb.btree.tree import Tree
 from vaultdb.errors import shown
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import Fields, RedisHash, decode_hash
-from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.hashes import Fields, RedisHash
 from vaultdb.runtime.logs import logger
 
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
-
-
-def type_of(value: bytes | None) -> bytes:
-    """Return the type of a value as TYPE names it."""
-    if value is None:
-        return b"none"
-    if summary := parse_summary(value):
-        return summary.kind.encode()
-    return b"string" if decode_hash(value) is None else b"hash"
 
 
 def _open(buffer: TxnBuffer, key: bytes) -> RedisHash | Collection:

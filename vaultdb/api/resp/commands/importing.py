@@ -26,6 +26,7 @@ from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.btree.collection import Collection
 from vaultdb.btree.pages import PageSource
 from vaultdb.kv import parts
+from vaultdb.kv.hashes import resembles_hash
 
 _VALUES_MAX = 500_000
 """The most JSON values in a part. An export stays below it, even if a stream entry has as many fields as XADD takes."""
@@ -70,7 +71,7 @@ def _import_part(buffer: TxnBuffer, run: bytes, replaces: bool, key: bytes, text
     if part.kind == "string":
         (value,) = part.sections[parts.ELEMENTS]
         if is_stored := may_change or (not buffer.is_collection(key) and buffer.value(key) == value):
-            buffer.put(key, BufferedValue(value, part.ttl_ms))
+            buffer.put(key, BufferedValue(value, part.ttl_ms, is_marked=part.is_marked and resembles_hash(value)))
         return int(is_stored)
     try:
         built = _extended(buffer, temporary, part)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.arguments import Arguments, Options, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Subcommands
-from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.databases import PREFIXES, parse_database
 from vaultdb.api.resp.datatypes.access import paced_arguments
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
@@ -32,10 +31,7 @@ def _exists(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _type(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    if summary := buffer.summary(arguments[0]):
-        return simple_string(summary.kind)
-    found = buffer.hash(arguments[0])
-    return simple_string("string" if found is None else "hash" if found.fields else "none")
+    return simple_string(buffer.type_of(arguments[0]))
 
 
 def _move(buffer: TxnBuffer, source: bytes, target: bytes, *, replaces: bool) -> bool:
@@ -90,13 +86,9 @@ def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """Return the name of the encoding that Redis would use for the value, or for a large collection of its type."""
-    if summary := buffer.summary(arguments[0]):
-        return _ENCODINGS[summary.kind]
-    value = buffer.value(arguments[0])
-    if value is None:
-        return None
-    if type_of(value) == b"hash":
-        return b"hashtable"
+    if (kind := buffer.type_of(arguments[0])) != "string":
+        return _ENCODINGS.get(kind)
+    value = buffer.value(arguments[0]) or b""
     try:
         parse_integer(value)
     except CommandError:
@@ -109,7 +101,11 @@ def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
 
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """Return the size of the key and its value in bytes. SAMPLES is ignored."""
+    """Return the size of the key and its value in bytes. It is exact, so it satisfies any number of SAMPLES."""
+    options = Options(arguments[1:])
+    for option in options.names():
+        if option != b"SAMPLES" or parse_integer(options.value()) < 0:
+            raise CommandError(SYNTAX)
     if summary := buffer.summary(arguments[0]):
         return len(arguments[0]) + summary.size_bytes
     value = buffer.value(arguments[0])

@@ -3,85 +3,25 @@
 from __future__ import annotations
 
 import random
-import secrets
-from collections import OrderedDict
 
-from vaultdb import limits
 from vaultdb.api.model.node import Node, write
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.scans import PAGE_KEYS_MAX, ScanSpec
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand
-from vaultdb.api.resp.commands.hashes import type_of
-from vaultdb.api.resp.datatypes.scanning import CURSORS_MAX, parse_cursor, scan_options
-from vaultdb.api.resp.key_listing import JOB, matching_keys, select_keys
+from vaultdb.api.resp.key_listing import matching_keys, scan_page
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
 from vaultdb.api.resp.session import RedisSession
-from vaultdb.api.resp.txn.optimistic import read_all
 from vaultdb.errors import Rejected, Unknown
 from vaultdb.kv import commands
-from vaultdb.kv.store import VALUE_FIELD
-from vaultdb.runtime import loop_slices
 
-_TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
-"""The maximum number of keys in one page of SCAN with TYPE, which has to read their values."""
 _RANDOM_CANDIDATES_MAX = 100
 _BRANCHES_MAX = 16
 
 
-class ScanCursors:
-    """Maps the cursors of SCAN to the keys at which the scans continue.
-
-    Cursors are below 2^53, because some clients keep them in a float. They are valid only in this process, not on
-    another node or after a restart.
-    """
-
-    def __init__(self) -> None:
-        self._next = 1 + secrets.randbits(52)
-        self._next_keys: OrderedDict[int, bytes] = OrderedDict()
-
-    def add(self, key: bytes) -> int:
-        """Return a new cursor that continues at `key`. Beyond CURSORS_MAX cursors, the oldest one is dropped."""
-        number = self._next
-        self._next = number % (2**53 - 1) + 1
-        self._next_keys[number] = key
-        if len(self._next_keys) > CURSORS_MAX:
-            self._next_keys.popitem(last=False)
-        return number
-
-    def find(self, number: int) -> bytes:
-        """Return the key at which a cursor continues. Raises CommandError if the cursor is unknown."""
-        if (key := self._next_keys.get(number)) is None:
-            raise CommandError("ERR this cursor has expired or comes from another node; restart the scan with cursor 0")
-        return key
-
-
-_cursors = ScanCursors()
-
-
 async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    number = parse_cursor(arguments[0])
-    pattern, count, kind = scan_options(arguments[1:], has_type=True)
-    prefix = session.key_prefix
-    range_ = Range.of_prefix(prefix + pattern.prefix)
-    if number:
-        range_ = range_._replace(start=max(range_.start, _cursors.find(number)))
-    if range_.end and range_.start >= range_.end:
-        return [b"0", []]
-    limit = min(count, _TYPED_KEYS_MAX if kind else PAGE_KEYS_MAX)
-    page = await node.scans.keys(ScanSpec(range_, session.level, limit))
-    keys = await select_keys(pattern, [key for key, _, _ in page.rows], prefix)
-    if kind:
-        found = [one for part in await read_all(node, keys, session.level) for one in part.found]
-        keys = [key for key, one in zip(keys, found, strict=True) if one and await _type(one[VALUE_FIELD]) == kind]
-    cursor = _cursors.add(page.next) if page.more else 0
-    return [b"%d" % cursor, [key.removeprefix(prefix) for key in keys]]
-
-
-async def _type(value: bytes) -> bytes:
-    if len(value) > limits.STEP_BYTES:  # It may have to be decoded as JSON.
-        await loop_slices.checkpoint(JOB)
-    return type_of(value)
+    cursor, keys = await scan_page(node, session.key_prefix, arguments, session.level)
+    return [cursor, [key.removeprefix(session.key_prefix) for key in keys]]
 
 
 async def _keys(node: Node, session: RedisSession, arguments: Arguments) -> Reply:

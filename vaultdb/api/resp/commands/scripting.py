@@ -19,6 +19,8 @@ class _ScriptCommand(KeyCommand):
     def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
         try:
             keys = [session.key_prefix + key for key in _declared_keys(arguments)]
+            # An invalid key fails only the call that uses it. Some libraries pass an empty key prefix in this way.
+            keys = [key for key in keys if 0 < len(key) <= limits.KEY_BYTES_MAX]
             _check_size(arguments[0])
         except CommandError as error:
             if session.queue is None:

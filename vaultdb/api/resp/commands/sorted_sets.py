@@ -28,7 +28,7 @@ from vaultdb.api.resp.datatypes.access import (
 )
 from vaultdb.api.resp.datatypes.scanning import parse_cursor, scan_tree
 from vaultdb.api.resp.datatypes.sorted_set import decode_score, open_sorted_set, scored_reply
-from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, format_double
+from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, format_double, wrong_arity
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 
 _ADD_FLAGS = frozenset((b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"))
@@ -98,9 +98,16 @@ def _zmscore(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _zrank(buffer: TxnBuffer, arguments: Arguments, *, reverse: bool = False) -> Reply:
-    zset = open_sorted_set(buffer, arguments[0])
-    rank = zset.rank(arguments[1])
-    return len(zset) - 1 - rank if reverse and rank is not None else rank
+    key, member, *options = arguments
+    if len(options) > 1:
+        raise wrong_arity("zrevrank" if reverse else "zrank")
+    if options and options[0].upper() != b"WITHSCORE":
+        raise CommandError(SYNTAX)
+    zset = open_sorted_set(buffer, key)
+    if (rank := zset.rank(member)) is None:
+        return NULL_ARRAY if options else None
+    rank = len(zset) - 1 - rank if reverse else rank
+    return [rank, zset.score(member)] if options else rank
 
 
 def _take_from_first(buffer: TxnBuffer, keys: list[bytes], highest: bool, count: int) -> Reply:
@@ -167,8 +174,9 @@ COMMANDS = (
     _read("zcard key", "Count the members", lambda buffer, arguments: len(open_sorted_set(buffer, arguments[0]))),
     _read("zscore key member", "Get a member's score", _zscore),
     _read("zmscore key member+", "Get the scores of several members", _zmscore),
-    _read("zrank key member", "Get a member's rank, counted from the lowest score", _zrank),
-    _read("zrevrank key member", "Get a member's rank, counted from the highest score", partial(_zrank, reverse=True)),
+    _read("zrank key member [WITHSCORE]", "Get a member's rank, counted from the lowest score", _zrank),
+    _read("zrevrank key member [WITHSCORE]", "Get a member's rank, counted from the highest score",
+        partial(_zrank, reverse=True)),
     _write("zpopmin key [count]", "Pop the members with the lowest scores", partial(_zpop, highest=False)),
     _write("zpopmax key [count]", "Pop the members with the highest scores", partial(_zpop, highest=True)),
     _block("bzpopmin key+ timeout", "Pop the lowest member, or wait for one", partial(_bzpop, highest=False)),

@@ -13,12 +13,21 @@ from vaultdb.api.resp.command import KeyCommand, Planner
 from vaultdb.api.resp.commands.expiry import lifetime_ms
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, LimitExceeded, Reply, wrong_arity
-from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer, check_key_and_value, string_of
+from vaultdb.api.resp.txn.buffer import (
+    TOO_LONG,
+    BufferedValue,
+    TxnBuffer,
+    check_key_and_value,
+    put_operation,
+    string_of,
+)
 from vaultdb.kv import commands
-from vaultdb.kv.store import COLLECTION_FIELDS, VALUE_FIELD
+from vaultdb.kv.hashes import decode_hash, resembles_hash
+from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, is_collection
 from vaultdb.runtime.clock import wall_ms
 
 _EXPIRY_OPTIONS = (b"EX", b"PX", b"EXAT", b"PXAT")
+_DECODED_BYTES_MAX = 4 * limits.KIB
 
 
 class _SetOptions(NamedTuple):
@@ -60,7 +69,7 @@ def _set_options(arguments: Arguments) -> _SetOptions:
 
 
 def _values(values: ReadValues) -> list[Reply]:
-    return [None if found is None or len(found) == COLLECTION_FIELDS else found[VALUE_FIELD] for found in values.found]
+    return [None if found is None or is_collection(found) else found[VALUE_FIELD] for found in values.found]
 
 
 def _plan_get(keys: Arguments) -> ReadPlan:
@@ -74,15 +83,42 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     key, value = arguments[0], arguments[1]
     check_key_and_value(key, value)
     if len(arguments) == 2:
-        return WritePlan((commands.PUT, arguments), lambda _: OK)
+        plan = WritePlan((commands.PUT, arguments), lambda _: OK)
+    elif (with_options := _plan_set_with_options(arguments, command)) is not None:
+        plan = with_options
+    else:
+        return None
+    return _with_marks(plan) if value.startswith(b"{") and _needs_mark(value) else plan
+
+
+def _needs_mark(value: bytes) -> bool:
+    """Decoding a small value is cheaper than storing it with a needless mark on every node."""
+    return resembles_hash(value) and (len(value) > _DECODED_BYTES_MAX or decode_hash(value) is not None)
+
+
+def _with_marks(plan: WritePlan) -> WritePlan:
+    """Return a plan that marks the values which resemble a hash as strings."""
+    command, then = plan.command, plan.operations()
+    for position, operation in enumerate(then):
+        match operation:
+            case [commands.PUT, key, value] if resembles_hash(value):
+                then[position] = commands.StoreOp(commands.STORE, key, value, STRING_MARK, 0, 0, 0)
+            case [commands.PUT, key, value, ttl_ms, lease] if resembles_hash(value):
+                then[position] = commands.StoreOp(commands.STORE, key, value, STRING_MARK, ttl_ms, 0, lease)
+    marked = command._replace(then=then) if type(command) is commands.Txn else commands.unchecked_txn([], then, [])
+    return plan._replace(command=marked, identity=plan.identity or command)
+
+
+def _plan_set_with_options(arguments: Arguments, command: str) -> WritePlan | None:
+    key, value = arguments[0], arguments[1]
     condition, returns_previous, expiry, time = _set_options(arguments)
     if expiry == b"KEEPTTL":
         return None
     ttl_ms = lifetime_ms(command, expiry, time, wall_ms()) if expiry else 0
-    if not condition and not returns_previous and ttl_ms >= 0:
-        return WritePlan(commands.put([(key, value)], ttl_ms=ttl_ms), lambda _: OK)
+    if not condition and not returns_previous and ttl_ms > 0:
+        return WritePlan((commands.PUT, [key, value], ttl_ms, 0), lambda _: OK)
     compares = [commands.compare_exists(key, condition == b"XX")] if condition else []
-    put = commands.op_put(key, value, ttl_ms=ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
+    put = put_operation(key, value, ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
     if returns_previous:
         get = commands.op_get(key)
         return _plan_exchange(key, commands.txn(compares, [get, put], [get]))
@@ -110,7 +146,7 @@ def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     previous = buffer.get(key) if returns_previous else buffer.peek(key)
     is_done = not condition or (previous is not None) == (condition == b"XX")
     if is_done:
-        buffer.put(key, (previous or BufferedValue(b""))._replace(value=value))
+        buffer.put_string(key, value, previous)
     if returns_previous:
         return None if previous is None else previous.value
     return OK if is_done else None
@@ -125,7 +161,8 @@ def _plan_msetnx(arguments: Arguments) -> WritePlan:
     pairs = _pairs("msetnx", arguments)
     compares = [commands.compare_exists(key, False) for key in pairs]
     puts = [commands.op_put(*pair) for pair in pairs.items()]
-    return WritePlan(commands.txn(compares, puts), lambda result: int(result.succeeded))
+    plan = WritePlan(commands.txn(compares, puts), lambda result: int(result.succeeded))
+    return _with_marks(plan) if any(map(resembles_hash, pairs.values())) else plan
 
 
 def _pairs(name: str, arguments: Arguments) -> dict[bytes, bytes]:
@@ -138,7 +175,8 @@ def _pairs(name: str, arguments: Arguments) -> dict[bytes, bytes]:
 
 
 def _plan_mset(arguments: Arguments) -> WritePlan:
-    return WritePlan(commands.put(_pairs("mset", arguments).items()), lambda _: OK)
+    plan = WritePlan(commands.put(_pairs("mset", arguments).items()), lambda _: OK)
+    return _with_marks(plan) if any(map(resembles_hash, arguments[1::2])) else plan
 
 
 def _plan_getdel(arguments: Arguments) -> WritePlan:
@@ -163,7 +201,7 @@ def _getex(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 def _append(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     key, more = arguments
     item = buffer.get(key) or BufferedValue(b"")
-    buffer.put(key, item._replace(value=item.value + more))
+    buffer.put_string(key, item.value + more, item)
     return len(item.value) + len(more)
 
 
@@ -188,7 +226,7 @@ def _setrange(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         raise LimitExceeded(TOO_LONG)
     value = item.value.ljust(offset, b"\0")
     value = value[:offset] + part + value[offset + len(part) :]
-    buffer.put(key, item._replace(value=value))
+    buffer.put_string(key, value, item)
     return len(value)
 
 
@@ -224,7 +262,7 @@ def _incrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     key, delta = arguments
     item = buffer.get(key) or BufferedValue(b"0")
     value = add_floats(parse_float(item.value), parse_float(delta))
-    buffer.put(key, item._replace(value=value))
+    buffer.put_string(key, value, item)
     return value
 
 

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from vaultdb import limits
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import read_parts
-from vaultdb.api.resp.key_listing import matching_keys
+from vaultdb.api.resp.key_listing import list_for_script
+from vaultdb.api.resp.replies import LimitExceeded, reply_bytes
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.execution import Execution
 from vaultdb.api.resp.txn.jobs import EMPTY_JOB, JobOutcome, JobRefused, MissingData, ScriptJob
@@ -30,6 +32,7 @@ class ScriptFetcher:
         self._execution = execution
         self._count_subscribers = count_subscribers
         self._fetches_left = _FIRST_FETCHES << 2 * attempt.guesses
+        self._listed_bytes = 0
 
     async def run(self, process: ScriptProcess, job: ScriptJob) -> JobOutcome:
         outcome = await process.execute_alone(job, self._fetch)
@@ -52,6 +55,12 @@ class ScriptFetcher:
             found = dict(zip(keys, [one for part in parts for one in part.found], strict=False))
             attempt.found |= found
         listed = {pattern: attempt.listed[pattern] for pattern in missing.patterns}
+        self._listed_bytes += sum(map(reply_bytes, listed.values()))
+        if self._listed_bytes > limits.LARGE_TXN_BYTES_MAX:
+            raise LimitExceeded(
+                f"ERR the keys that the script lists exceed the limit of {limits.LARGE_TXN_BYTES_MAX} bytes; return the"
+                " cursor of SCAN, and continue in another call"
+            )
         subscribers = {channel: attempt.subscribers[channel] for channel in missing.channels}
         return EMPTY_JOB._replace(spare=found, listed=listed, subscribers=subscribers)
 
@@ -65,15 +74,15 @@ async def resolve(attempt: TxnAttempt, missing: MissingData, count_subscribers: 
     if missing.time:
         attempt.log_ms = await transaction.node.log_time_ms()
     for pattern in missing.patterns:
-        attempt.listed[pattern] = await matching_keys(transaction.node, pattern, transaction.level)
+        attempt.listed[pattern] = await list_for_script(transaction.node, pattern, transaction.level)
     attempt.subscribers.update((channel, count_subscribers(channel)) for channel in missing.channels)
 
 
 def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
     """Return the keys that a script lacks, plus further keys that it will probably need.
 
-    If the first missing key came from a result of KEYS, the keys that follow it in that result are added, up to as many
-    as the script has read so far.
+    If the first missing key came from a result of KEYS or SCAN, the keys that follow it in that result are added, up to
+    as many as the script has read so far.
     """
     for names in attempt.listed.values():
         if missing and missing[0] in names:
