@@ -70,6 +70,8 @@ def test_the_service_answers_requests_for_ranges_and_history() -> None:
         assert (reply.status_code, reply.json, type(plan), plan.spec.range.start) == (404, {"a": 1}, kind, b"a")
         assert {name for name, value in plan._asdict().items() if value} == {"spec", option}
     assert {client.get(f"/keys?{query}").status_code for query in ("match=a*", "type=set", "backlog=true")} == {400}
+    refusal = client.post("/txn", json={"compare": [{"key": "a", "exists": True}], "then": [{"get": "a"}], "hold": 1})
+    assert (refusal.status_code, "hold" in refusal.text, service.write.called) == (400, True, False)
     service.open.return_value = BlockingStream([], iter([b"a", b"b"]), service.close)
     with client.get("/watch") as reply:
         assert reply.data == b"ab"

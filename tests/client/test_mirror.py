@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import gc
 import os
 import threading
@@ -185,6 +186,15 @@ def test_changing_the_error_for_a_value_does_not_change_the_mirror(any_client: A
             with pytest.raises(errors.Unreadable) as raised:
                 mirror["c/a"]
             assert raised.value.about.pop("key") == "c/a"
+
+
+def test_a_copy_follows_the_mirror_and_cannot_stop_it(memory_node: Any) -> None:
+    with Client(memory_node.address) as client, client.mirror("c/") as mirror:
+        copy.copy(mirror).close()
+        view = copy.copy(mirror)
+        client.put("c/a", b"1")
+        wait_until(lambda: "c/a" in mirror, "the mirror has the key")
+        assert view == mirror == {"c/a": b"1"}
 
 
 def test_keys_can_be_deleted_during_an_iteration(any_client: Any) -> None:

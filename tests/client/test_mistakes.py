@@ -17,7 +17,7 @@ import pytest
 
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
-from vaultdb.client import JSON, Key
+from vaultdb.client import JSON, Key, mirrors
 from vaultdb.client._core import retry_log
 from vaultdb.errors import Taken, VaultError
 
@@ -332,8 +332,9 @@ def test_a_block_is_entered_exactly_once(any_client, caplog, subject_type):
 def test_no_object_that_owns_something_can_be_copied(memory_node, kind):
     async def refuse(*objects):
         for one, make_copy in itertools.product(objects, (copy.copy, copy.deepcopy)):
-            with pytest.raises(TypeError, match="cannot be copied or pickled; "):
-                make_copy(one)
+            if not (isinstance(one, mirrors.Mirror) and make_copy is copy.copy):
+                with pytest.raises(TypeError, match="copied or pickled; "):
+                    make_copy(one)
 
     async def main():
         async with entered(kind(memory_node.address, codec=JSON)) as client:
@@ -348,7 +349,7 @@ def test_no_object_that_owns_something_can_be_copied(memory_node, kind):
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 @pytest.mark.parametrize("call", [("consume", "t/", "desk"), ("lock", "desk"), ("elect", "desk", "ann")])
-def test_nobody_waits_for_their_own_lock_forever(memory_node, monkeypatch, kind, call):
+def test_a_notebook_does_not_wait_for_its_own_lock_forever(memory_node, monkeypatch, kind, call):
     """A notebook may create the client again, too."""
 
     def block():
@@ -360,7 +361,21 @@ def test_nobody_waits_for_their_own_lock_forever(memory_node, monkeypatch, kind,
                 await block().__aenter__()
 
     monkeypatch.setattr(retry_log, "QUIET_S", 0)
+    monkeypatch.setattr("sys.ps1", "In : ", raising=False)
     asyncio.run(main())
+
+
+def test_a_program_waits_for_its_own_lock_until_another_thread_releases_it(memory_node, monkeypatch, caplog):
+    def release(lock):
+        asyncio.run(until(lambda: "which is this process" in caplog.text))
+        lock.release()
+
+    monkeypatch.setattr(retry_log, "QUIET_S", 0)
+    monkeypatch.delattr("sys.ps1", raising=False)
+    with Client(memory_node.address) as client, ThreadPoolExecutor(1) as pool, client.lock("a", ttl_s=LONG_S) as first:
+        pool.submit(release, first)
+        with client.lock("a", ttl_s=LONG_S) as second:
+            assert second.token > first.token
 
 
 def test_a_thread_waits_for_a_consumer_that_it_has_passed_on(memory_node, monkeypatch, caplog):
@@ -369,6 +384,7 @@ def test_a_thread_waits_for_a_consumer_that_it_has_passed_on(memory_node, monkey
         first.close()
 
     monkeypatch.setattr(retry_log, "QUIET_S", 0)
+    monkeypatch.setattr("sys.ps1", "In : ", raising=False)
     with Client(memory_node.address) as client, ThreadPoolExecutor(1) as pool:
         first = client.consume("t/", "desk", ttl_s=LONG_S)
         pool.submit(first.poll, wait_s=0).result()

@@ -60,6 +60,17 @@ def test_a_decimal_codec_tests_numbers_for_equality_as_numbers(client: Any) -> N
     assert holds(client, Key("position", codec=DECIMAL_JSON).value != "0.00")
 
 
+@pytest.mark.parametrize("stored", [b"null", b'"0"', b"[0]", b"{}", b"false", b""])
+def test_a_document_does_not_equal_a_number(client: Any, stored: bytes) -> None:
+    client.put_many({"position": stored, "least": b"-1.0", "greatest": b"9.90"})
+    for codec in (DECIMAL_JSON, OWN_DECIMAL):
+        assert not holds(client, Key("position", codec=codec).value == 0)
+        assert holds(client, Key("least", codec=codec).value == -1)
+        assert holds(client, Key("greatest", codec=codec).value == Decimal("9.9"))
+    with pytest.raises(NotANumber):
+        holds(client, Key("position", codec=DECIMAL).value == 0)
+
+
 def test_a_non_numeric_value_fails_the_transaction(client: Any) -> None:
     client.put("position", b"flat")
     with pytest.raises(NotANumber, match=r"compare\[0\].*position.*flat"):

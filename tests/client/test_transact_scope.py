@@ -87,6 +87,11 @@ async def credit(tx):
     tx.put("credit", 1)
 
 
+async def credit_later(tx):
+    await asyncio.sleep(3_600)
+    tx.put("credit", 1)
+
+
 async def traced(*args, **kwargs):
     await credit(*args, **kwargs)
 
@@ -122,6 +127,7 @@ UNFINISHED = {
     "dropped helper": lambda tx, _: bool(credit(tx)),
     "returned helper": lambda tx, _: [credit(tx)],
     "task": lambda tx, _: bool(asyncio.ensure_future(credit(tx.using(codec=JSON)))),
+    "sleeping task": lambda tx, _: bool(asyncio.ensure_future(credit_later(tx))),
     "wrapped task": lambda tx, _: bool(asyncio.ensure_future(asyncio.wait_for(credit(tx), 60))),
     "nested": lambda _, client: bool(client.transact(credit)),
     "nested task": lambda _, client: bool(asyncio.ensure_future(client.transact(credit))),
@@ -153,6 +159,20 @@ def test_finished_and_unrelated_work_is_accepted(memory_node):
         return (entry.key for entry in entries)
 
     assert [*run_async(memory_node, function)] == ["credit"]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_unrelated_coroutines_may_be_dropped_or_returned(memory_node, other):
+    kept = []
+
+    async def function(tx, client):
+        kept.append(tx)
+        tx.put("debit", 1)
+        Desk([client]).credit()
+        return [asyncio.sleep(0, "sent")]
+
+    (notification,) = run_async(memory_node, function)
+    assert (asyncio.run(notification), other.get("debit")) == ("sent", 1)
 
 
 def test_a_task_that_merely_shares_an_object_with_the_function_is_accepted(memory_node, other):

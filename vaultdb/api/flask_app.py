@@ -27,6 +27,7 @@ from vaultdb.api.http.server.loop_flask import raw_headers
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistorySpec
+from vaultdb.api.model.holds import HoldingTxn
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
@@ -233,6 +234,8 @@ class _ServiceNode:
         return call
 
     async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
+        if type(command) is HoldingTxn:  # A service does not know its first comparison. The client then does without.
+            raise BadRequest('the field "hold" is not supported by this application; send the request to a node')
         return self.service.write(command, queued=queued, once=idempotency_key)
 
     async def members(self, *, is_stale: bool) -> Fields:

@@ -24,7 +24,7 @@ from vaultdb.client._core.requests import (
     seconds_of,
 )
 from vaultdb.client._core.retry_log import RetryLog
-from vaultdb.client.codecs import Codec, codec_of, preserves_order, reads_decimal_text, reads_decimals
+from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text, reads_decimals
 from vaultdb.errors import BadRequest
 
 _log = RetryLog()
@@ -90,8 +90,8 @@ class Key:
     def value(self) -> Operand:
         """The key's value. `<`, `<=`, `>` and `>=` compare a number numerically, and the transaction fails with
         NotANumber if the stored value is not a number. So do `==` and `!=` if the codec reads Decimals, as DECIMAL and
-        DECIMAL_JSON do. Everything else is compared byte by byte. A missing key differs from every value, and is
-        neither less nor greater.
+        DECIMAL_JSON do, but `==` is simply false for a document or a word unless the codec is DECIMAL. Everything else
+        is compared byte by byte. A missing key differs from every value, and is neither less nor greater.
 
         Comparing with a number raises BadRequest if the codec is binary and does not preserve numeric order.
         """
@@ -150,14 +150,17 @@ def _copied(value: Any) -> Any:
         return value
 
 
-def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:
-    """Return the comparison with its operand encoded for the server. Raises BadRequest."""
+def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> list[Comparison]:
+    """Return the comparisons that the server must make for this one. Raises BadRequest."""
     name, what, relation, operand = comparison
     is_number = isinstance(operand, Number) and not isinstance(operand, bool)
     is_ordering = relation not in ("=", "!=")
     if what == "value" and is_number and (is_ordering or reads_decimals(codec)):
         if reads_decimal_text(codec):
-            return comparison._replace(what="number", operand=str(operand))
+            # Every number sorts between "*" and ":", and the server stops at the first comparison that is false.
+            guards = [Comparison(name, what, ">", b"*"), Comparison(name, what, "<", b":")]
+            numeric = comparison._replace(what="number", operand=str(operand))
+            return [*guards, numeric] if relation == "=" and codec is not DECIMAL else [numeric]
         if is_ordering and not preserves_order(codec):
             raise BadRequest(
                 f"cannot compare {name!r} with a number, because the server cannot read numbers encoded by the"
@@ -167,7 +170,7 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
         operand = encode(operand)
     elif what == "revision":
         operand = integer_of(f"the revision of {name} must be compared with an integer", operand)
-    return comparison._replace(operand=operand)
+    return [comparison._replace(operand=operand)]
 
 
 def ttl_ms_of(ttl_s: float | None) -> int | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import sys
 import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -190,7 +191,8 @@ def acquire_lock(
     current: Callable[[], object] = threading.current_thread,
 ) -> Steps[Lock]:
     """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit, unless the holder is
-    the `current` thread or task. Raises Taken, or Unavailable if the cluster does not answer in time.
+    the `current` thread or task of an interactive session; a program may have arranged for another one to release it.
+    Raises Taken, or Unavailable if the cluster does not answer in time.
     """
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
@@ -204,7 +206,7 @@ def acquire_lock(
             own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
             if own is not None and own.is_held:
                 reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
-            if wait_s is None:  # A consumer that has just been passed to another thread gets time to be used there.
+            if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
                 wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
             if wait.left_s <= 0:
                 raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)

@@ -17,11 +17,10 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from math import inf
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core import callbacks, forks, retry_log
-from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
 from vaultdb.client._core.executor import BACKOFF_S_MAX
@@ -331,15 +330,13 @@ def _warn(errors: Sequence[Unreadable]) -> None:
         retry_log.warn("%s; reading it from the mirror fails until it is replaced", combined_error(errors))
 
 
-class Mirror(Uncopyable, Mapping[str, V]):
+class Mirror(Mapping[str, V]):
     """A read-only dictionary of the keys in a range. Reading it costs no request, and changing a value that it has
     returned does not affect it. Each iteration over `items()` or `values()` sees a single revision.
 
     Reading a value that the codec cannot decode raises Unreadable, until its key is replaced or deleted. Every read
     raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
     """
-
-    _instead_of_copy = "use snapshot() for a copy of the data"
 
     def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
         self._state = state
@@ -421,6 +418,15 @@ class Mirror(Uncopyable, Mapping[str, V]):
 
     def __del__(self) -> None:
         self._stop()
+
+    def __copy__(self) -> Self:
+        """Return a view of this mirror, which keeps it from being garbage-collected and cannot stop it."""
+        view = object.__new__(type(self))
+        view.__dict__ = self.__dict__ | {"_stop": lambda: self}
+        return view
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a mirror cannot be deep-copied or pickled; use snapshot() for a copy of the data")
 
     def _copy(self) -> Snapshot[V]:
         state = self._checked()

@@ -38,7 +38,7 @@ _Ending = tuple[Any, BaseException | None]
 _Call = Callable[[Attempt], Steps[_Ending]]
 
 
-class BaseTransaction(Uncopyable, Generic[V]):
+class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
     """What Transaction and AsyncTransaction share. Writes are buffered until the function returns."""
 
     def __init__(self, client: Any, attempt: Attempt) -> None:
@@ -276,7 +276,7 @@ def transact(client: Any, function: Callable[..., Any], args: tuple[Any, ...], k
                 if isinstance(result, Coroutine):
                     result.close()
                     raise BadRequest(f"{_FUNCTION} returned a coroutine, which Client cannot await; use AsyncClient")
-                _check_finished(scope, reference(), result)
+                _check_finished(scope, [] if reference() is None else unfinished.in_result(scope, result))
         except Exception as error:  # noqa: BLE001 - It is raised again if the reads were consistent.
             return None, error
         return result, None
@@ -300,14 +300,15 @@ async def transact_async(
         scope, reference = tx._scope, weakref.ref(tx)
         with scope.entered():
             result = function(tx, *args, **kwargs)
-            del tx
+            del tx  # No work can be left unless something else still refers to the transaction.
             result = await result if isinstance(result, Awaitable) else result
             scope.is_over = True
             for _ in range(_LOOP_ITERATIONS):  # A task that was not awaited gives itself away by calling `tx`.
                 if reference() is None or scope.unfinished:
                     break
                 await asyncio.sleep(0)
-            _check_finished(scope, reference(), result)
+            helpers = [] if reference() is None else unfinished.in_result(scope, result) + unfinished.in_tasks(scope)
+            _check_finished(scope, helpers)
         results.append(result)
 
     def call(attempt: Attempt) -> Steps[_Ending]:
@@ -320,14 +321,13 @@ async def transact_async(
     return _unwrap(await client._execute(steps))
 
 
-def _check_finished(scope: Scope, tx: BaseTransaction[Any] | None, result: object) -> None:
-    """Raise BadRequest if a function has left work undone. `tx` is None if nothing refers to it any more."""
+def _check_finished(scope: Scope, helpers: list[str]) -> None:
     if scope.generation != forks.generation:
         raise BadRequest(_FORKED)
-    if names := scope.unfinished or (tx and unfinished.in_result(tx, result)):
+    if names := scope.unfinished or helpers:
         raise BadRequest(
             f"the transaction function returned before {names[0]} had finished, so nothing was written; await every"
-            " coroutine, and finish every task and iterator that uses the transaction"
+            " read, helper and task, and exhaust every iterator, that uses the transaction"
         )
 
 

@@ -27,11 +27,8 @@ def is_abandoned(error: BaseException | None) -> bool:
     origin = error.__traceback__
     while origin is not None and origin.tb_next is not None:
         origin = origin.tb_next
-    return sys.is_finalizing() or origin is None or retry_log.is_library(origin.tb_frame) or is_collecting()
-
-
-def is_collecting() -> bool:
-    """Return whether the garbage collector is running."""
+    if sys.is_finalizing() or origin is None or retry_log.is_library(origin.tb_frame):
+        return True
     before = gc.get_stats()
     gc.collect(0)  # This does nothing during a collection, and Python has no other way to detect one.
     return gc.get_stats() == before
@@ -47,10 +44,8 @@ class Uncopyable:
     could use them up or release them without the original's knowledge.
     """
 
-    _instead_of_copy = "pass the object itself, or get another one from the client"
-
     def __reduce__(self) -> NoReturn:
-        raise TypeError(f"{type(self).__name__} objects cannot be copied or pickled; {self._instead_of_copy}")
+        raise TypeError(f"{type(self).__name__} objects cannot be copied or pickled; pass the object itself")
 
 
 class _Block(Uncopyable):

@@ -209,8 +209,8 @@ class ClientCalls(Generic[V]):
         otherwise: Iterable[Operation] | Operation,
         once: bool,
     ) -> Steps[Outcome]:
-        request = Txn([self._comparison(one) for one in compare], self._operations(then), self._operations(otherwise))
-        return self._txn(request, once)
+        encoded = [one for given in compare for one in self._comparisons(given)]
+        return self._txn(Txn(encoded, self._operations(then), self._operations(otherwise)), once)
 
     def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
         answer = yield from self.write(request, once=once)
@@ -236,7 +236,7 @@ class ClientCalls(Generic[V]):
         """
         return ClientCalls(self.executor, key.codec) if isinstance(key, NameWithCodec) else self
 
-    def _comparison(self, given: Any) -> Comparison:
+    def _comparisons(self, given: Any) -> list[Comparison]:
         if not isinstance(given, Comparison):
             hint = (
                 ("; pass each comparison to txn as a separate argument, not in a list")

@@ -25,6 +25,8 @@ class Scope:
         self.is_over: bool = False
         self.unfinished: list[str] = []
         """The names of the calls that the function has made, and that have not run to their end."""
+        self.tasks: list[Any] = []
+        """The asyncio tasks that are known to have received the transaction."""
         self.has_failed = False
 
     @contextmanager
