@@ -63,6 +63,18 @@ def test_a_change_that_broken_links_would_make_harmful_is_refused(start, broken,
     assert (cluster.members[0].raft.membership.voters == (0, 1, 2)) == is_refused
 
 
+@pytest.mark.parametrize("origin", [0, 1])
+def test_a_promotion_waits_for_the_next_attempt_to_connect(start, origin):
+    """A node that has just joined is refused until the followers know its key, and tries again after two seconds."""
+    cluster = start(VOTER, VOTER, VOTER, LEARNER)
+    cluster.break_links((1, 3), (2, 3))
+    cluster.members[origin].administer(1, CHANGE, changes(promote=[3]))
+    cluster.run(2_200)
+    assert not cluster.members[origin].answers_to(1)
+    cluster.mend_links()
+    assert voters_after(cluster, 500) == (0, 1, 2, 3)
+
+
 def test_a_transfer_cuts_off_no_voter(start):
     cluster = start(*[VOTER] * 5)
     cluster.break_links((1, 2), (2, 3))

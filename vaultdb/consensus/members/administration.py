@@ -248,7 +248,11 @@ class AdminRequests:
             else:
                 raise BadRequest(f"unknown membership operation {request.operation!r}")
         except Rejected as error:
-            if not isinstance(error, ChangeNotYet) or now_ns >= request.refuse_at_ns:
+            refuse_at_ns = request.refuse_at_ns
+            if self._connectivity.broken:
+                # The links of a node that has just joined or moved come up only with the next attempt to connect.
+                refuse_at_ns = (refuse_at_ns + request.deadline_ns) // 2
+            if not isinstance(error, ChangeNotYet) or now_ns >= refuse_at_ns:
                 self._refuse(request, error)
 
     def _change(self, request: PendingAdminRequest, view: LeadershipView, now_ns: int) -> None:

@@ -358,7 +358,10 @@ class PeerBus:
         elif self._keys is None:
             why = "the peer requires encryption, but this node has no key"
         else:
-            why = "the peer does not use encryption, or its key differs from the one that this node expects"
+            why = (
+                "the peer does not use encryption, its key differs from the one that this node expects, or another node"
+                " has its address"
+            )
         link.refusal = why
         self._refusal_condition.report(True, monotonic_ns(), peer, peer=peer, address=str(link.resolved), why=why)
         return False
