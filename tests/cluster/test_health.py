@@ -321,3 +321,16 @@ def test_waiting_for_the_voters_ignores_a_learner_that_is_off(
     waited = run("status", "--wait", "0", "--voters", "--json")
     assert (waited.exit_code, "node2 is not responding" in waited.stdout) == (exit_code, True)
     assert "needs --wait" in run("status", "--voters").stderr
+
+
+def test_broken_links_delay_a_restart_but_leave_the_nodes_healthy(config: Config, start: Nodes, run: Run) -> None:
+    """Otherwise one broken link would fail a readiness probe that runs `health` on every node at once."""
+    run_here(config, 0)
+    for node in [start(one, membership(config.nodes)) for one in config.nodes]:
+        me = node.status["id"]
+        node.status["consensus"]["peers"] = [
+            {"id": peer, "connected": {me, peer} != {1, 2}} for peer in range(3) if peer != me
+        ]
+    for words, exit_code in ((["health"], 0), (["health", "--all"], 0), (["status", "--wait", "0"], 1)):
+        result = run(*words)
+        assert (result.exit_code, "Too few voters can reach each other" in result.stdout) == (exit_code, True)

@@ -15,6 +15,7 @@ from vaultdb.errors import Unavailable
 from vaultdb.health.evaluation import evaluate, is_fault
 from vaultdb.health.findings import Finding
 from vaultdb.health.observations import Observer
+from vaultdb.health.rules.links import LINKS_AT_RISK
 from vaultdb.runtime import clock
 
 _POLL_MS = 200
@@ -35,13 +36,20 @@ class HealthReport(NamedTuple):
     @property
     def faults(self) -> list[Finding]:
         """The problems which mean that a member is not up, accepted by its peers and caught up, or that its disk is
-        full.
+        full, or that broken links make a restart unsafe.
         """
         faults = [finding for finding in self.findings if is_fault(finding)]
         if not self.voters_only:
             return faults
         cluster = self.view.observation()
         return [fault for fault in faults if fault.node in ("", *map(cluster.name_of, cluster.voters))]
+
+    @property
+    def are_nodes_healthy(self) -> bool:
+        """Whether there are no `faults`, apart from broken links. These leave every node able to serve, so they must
+        not fail a check that decides whether a node gets traffic.
+        """
+        return all(fault.code == LINKS_AT_RISK for fault in self.faults)
 
     def format(self, findings: Iterable[Finding]) -> list[str]:
         return [finding.text(self.now_ms) for finding in findings]

@@ -109,7 +109,7 @@ def check_health(options: ClusterOptions, everywhere: bool) -> None:
     found = health.check(config, options.observer(config), everywhere=everywhere)
     for message in (*found.format(found.findings), *monitor_admin.silence_messages(config)):
         click.echo(message)
-    if found.faults:
+    if not found.are_nodes_healthy:
         sys.exit(1)
     click.echo(f"Up, admitted and caught up: {', '.join(found.node_names)}.")
 
