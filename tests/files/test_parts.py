@@ -97,14 +97,15 @@ def test_a_long_line_is_sent_as_several_parts(tmp_path):
     assert [row.decode() for one in found for row in one.sections[parts.ELEMENTS]] == elements
 
 
-def test_a_part_with_too_many_values_is_refused_before_it_is_decoded(monkeypatch):
+def test_a_part_with_too_many_arrays_is_refused_before_it_is_decoded(monkeypatch):
     async def scenario(client, send):
         assert await send(part(elements=['\\",[{' * 1_000])) == 1
+        assert await send(part(elements=["a"] * 1_000)) == 0  # It is compared, and differs.
         monkeypatch.delattr(parts, "parse")
         assert "split it into several parts" in await send(part(elements=[[]] * 600))
         assert await client.ask(("LLEN", "k")) == [1]
 
-    monkeypatch.setattr(importing, "_VALUES_MAX", 1_000)
+    monkeypatch.setattr(importing, "_ARRAYS_MAX", 500)
     with_importer(scenario)
 
 

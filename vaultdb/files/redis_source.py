@@ -31,6 +31,8 @@ class Source(NamedTuple):
     state: str
     """A digest that changes if one of them restarts or changes its role, or if a hash slot moves."""
     is_replica: bool
+    may_be_migrating: bool = False
+    """Whether it is a cluster that does not let the user see its state."""
 
 
 def inspect(address: RedisAddress, trust: Trust | None) -> Source:
@@ -45,11 +47,12 @@ def inspect(address: RedisAddress, trust: Trust | None) -> Source:
             f"the Redis Cluster serves only {covered:,} of its {_SLOTS:,} hash slots; repair it before importing"
         )
     addresses, identities = sorted({_address(address, primary) for _, _, primary, *_ in slots}), []
+    may_be_migrating = False
     for one in addresses:
         with RedisClient(one, trust=trust) as client:
-            _check_primary(client, _owners(slots))
+            may_be_migrating |= not _check_primary(client, _owners(slots))
             identities.append(_identity(_checked_info(client)))
-    return Source(addresses, _digest((identities, _owners(slots))), False)
+    return Source(addresses, _digest((identities, _owners(slots))), False, may_be_migrating)
 
 
 def wait_for_primary(address: RedisAddress, trust: Trust | None) -> None:
@@ -97,16 +100,19 @@ def _slots(client: RedisClient) -> list[list[Any]] | None:
     return None
 
 
-def _check_primary(client: RedisClient, owners: list[tuple[Any, ...]]) -> None:
-    """Only a primary itself knows that it is cut off, or that some keys of a slot have left it."""
+def _check_primary(client: RedisClient, owners: list[tuple[Any, ...]]) -> bool:
+    """Only a primary itself knows that it is cut off, or that some keys of a slot have left it. Return False if the
+    user may not ask for that.
+    """
+    info, nodes = client.pipeline([["CLUSTER", "INFO"], ["CLUSTER", "NODES"]])
     if _owners(_slots(client) or []) != owners:
         problem = "disagrees with another node about the owners of the hash slots"
-    elif _fields(client.execute("CLUSTER", "INFO")).get("cluster_state") != "ok":
+    elif isinstance(info, bytes) and _fields(info).get("cluster_state") != "ok":
         problem = "reports that the cluster is down"
-    elif any(sign in client.execute("CLUSTER", "NODES") for sign in (b"->-", b"-<-")):
+    elif isinstance(nodes, bytes) and any(sign in nodes for sign in (b"->-", b"-<-")):
         problem = "is migrating a hash slot"
     else:
-        return
+        return isinstance(info, bytes) and isinstance(nodes, bytes)
     raise Unavailable(
         f"the Redis Cluster node {client.address} {problem}, so keys could be missed; import again once"
         " `redis-cli --cluster check` finds no problem"

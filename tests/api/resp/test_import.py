@@ -284,6 +284,15 @@ def test_a_cluster_is_copied_only_while_its_slots_stay_where_they_are(node):
             run_import(node, url)
 
 
+def test_a_cluster_can_be_inspected_with_the_right_to_list_its_slots():
+    with redis_cluster() as ports:
+        address = RedisAddress("127.0.0.1", ports[0])
+        before = redis_source.inspect(address, None)
+        redis.Redis(port=ports[1]).execute_command("ACL", "SETUSER", "default", "-cluster", "+cluster|slots")
+        assert not before.may_be_migrating
+        assert redis_source.inspect(address, None) == before._replace(may_be_migrating=True)
+
+
 def test_a_cursor_is_valid_only_for_the_server_that_issued_it(node, source, target, capsys):
     """A restarted server arranges its keys differently, so the cursor would skip some."""
     with pytest.raises(SystemExit):

@@ -54,6 +54,9 @@ def run(
     address, trust = address_of(url)
     before = redis_source.inspect(address, trust)
     rest, cursor = _remaining(before, begin)
+    if before.may_be_migrating:
+        warning = "a migrating hash slot could hide keys; to check for one, allow CLUSTER NODES and CLUSTER INFO"
+        click.echo(f"Warning: {warning}.", err=True)
     if before.is_replica:
         click.echo(f"{address} is a replica, which may lag; waiting until it hears from its primary.", err=True)
         redis_source.wait_for_primary(address, trust)

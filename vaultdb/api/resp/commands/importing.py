@@ -28,10 +28,10 @@ from vaultdb.btree.pages import PageSource
 from vaultdb.kv import parts
 from vaultdb.kv.hashes import resembles_hash
 
-_VALUES_MAX = 500_000
-"""The most JSON values in a part. An export stays below it, even if a stream entry has as many fields as XADD takes."""
-_TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|([,\[{])', re.DOTALL)
-"""Matches a JSON string, or in its group a character that precedes a value."""
+_ARRAYS_MAX = 750_000
+"""The most JSON arrays and objects in a part. No more fit into PACKED_BYTES_MAX if its elements differ."""
+_TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|([\[{])', re.DOTALL)
+"""Matches a JSON string, or in its group the beginning of an array or object."""
 _MATCHED = b" matched"
 
 
@@ -45,12 +45,12 @@ def _import(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _parse(source: PageSource, text: bytes) -> parts.Part:
-    """Decoding JSON cannot be interrupted, so the values of a long part are counted first."""
+    """Decoding JSON cannot be interrupted, and arrays take most of its time and memory, so they are counted first."""
     source.checkpoint()
-    if len(text) > _VALUES_MAX:
-        separators = (found for found in paced(source, _TOKEN.finditer(text)) if found.lastindex)
-        if next(islice(separators, _VALUES_MAX, None), None):
-            raise CommandError(f"ERR the part has more than {_VALUES_MAX} JSON values; split it into several parts")
+    if text.count(b"[") + text.count(b"{") > _ARRAYS_MAX:
+        brackets = (found for found in paced(source, _TOKEN.finditer(text)) if found.lastindex)
+        if next(islice(brackets, _ARRAYS_MAX, None), None):
+            raise CommandError(f"ERR the part has more than {_ARRAYS_MAX} JSON arrays; split it into several parts")
     try:
         return parts.parse(text, partial(paced, source))
     except ValueError as error:
