@@ -207,13 +207,15 @@ class StorageSettings:
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
     """The number of recent revisions to keep, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """The disk space limit for recent revisions, before compaction."""
+    """The disk space limit for recent revisions, before compaction. Revisions above 8 MiB have a further 256 MiB."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class ApiSettings:
     request_timeout_ms: Ms = 5_000
-    """Every request receives a response within this time, even if its outcome is still unknown."""
+    """Every request receives a response within this time, even if its outcome is still unknown. The time for which the
+    node is applying a large Redis transaction does not count.
+    """
     leader_wait_ms: Ms = 1_500
     """How long a request waits for a leader before it fails with 503."""
     body_timeout_ms: Ms = 10_000
