@@ -93,6 +93,22 @@ def test_the_status_does_not_wait_for_a_stall(monkeypatch: pytest.MonkeyPatch) -
     asyncio.run(run())
 
 
+def test_the_first_status_waits_for_a_stall_instead_of_reporting_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        table, links = AppliedTable(mmap.mmap(-1, 64)), (ScriptedLink(), ScriptedLink())
+        loop = asyncio.get_running_loop()
+        gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=table)
+        table.publish_stall(monotonic_ns(), 1 << 62)
+        statuses = asyncio.ensure_future(gateway.process_statuses())
+        for link in links:
+            await asyncio.sleep(0.02)
+            link.send(ipc.Document, link.sent[-1].batch, {"number": 0})
+        assert await asyncio.wait_for(statuses, PATIENCE_S) == ({"number": 0}, {"number": 0})
+
+    monkeypatch.setattr("vaultdb.api.gateway.gateway.STATUS_TIMEOUT_MS", 1)
+    asyncio.run(run())
+
+
 @with_range_node
 async def test_storage_answers_the_reads_whose_deadline_passed_during_a_stall(node: RangeNode) -> None:
     reads, replies = node.storage.real._reads, []
