@@ -8,6 +8,7 @@ from itertools import islice
 import pytest
 import redis
 
+from tests.patient import PATIENT_SETTINGS
 from tests.processes import PATIENCE_S
 from tests.system.test_collection_storage import connect
 from tests.system.test_who_wrote import FOUNDERS, GuardedNodes
@@ -18,11 +19,15 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 VALUE = os.urandom(3_000).hex().encode()
 COUNT = 2_000
 """With VALUE, this makes a revision that is stored in parts."""
+SETTINGS = PATIENT_SETTINGS | {"security.cut_off_ms": "3600000"}
+"""The log keeps its default length, because a node that gets a snapshot never learns the outcome of its own commits. On
+a slow host, the readiness checks may fail for a minute, after which a node would disconnect its subscribers.
+"""
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with GuardedNodes() as running:
+    with GuardedNodes(SETTINGS) as running:
         running.make("ada", read=[""], write=["limits/"])
         running.digests(among=range(FOUNDERS))  # Every node knows the token.
         yield running

@@ -28,10 +28,10 @@ HISTORY = 100
 class GuardedNodes(StandaloneCluster):
     """A cluster that requires tokens, and has a short log and a short history. Node 3 can join later."""
 
-    def __init__(self) -> None:
+    def __init__(self, settings: dict[str, str] = SETTINGS) -> None:
         security = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(ROOT_TOKEN)}
         audit = {"security.audit_writes": json.dumps(["limits/"]), "storage.history_revisions": str(HISTORY)}
-        super().__init__(FOUNDERS + 1, founders=FOUNDERS, settings=SETTINGS | security | audit)
+        super().__init__(FOUNDERS + 1, founders=FOUNDERS, settings=settings | security | audit)
         file = self.directory / "root.token"
         with tokens.new_file(file) as kept:
             kept.write(ROOT_TOKEN)
