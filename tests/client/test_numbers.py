@@ -65,6 +65,7 @@ def test_a_document_does_not_equal_a_number(client: Any, stored: bytes) -> None:
     client.put_many({"position": stored, "least": b"-1.0", "greatest": b"9.90"})
     for codec in (DECIMAL_JSON, OWN_DECIMAL):
         assert not holds(client, Key("position", codec=codec).value == 0)
+        assert holds(client, Key("position", codec=codec).value != 0)
         assert holds(client, Key("least", codec=codec).value == -1)
         assert holds(client, Key("greatest", codec=codec).value == Decimal("9.9"))
     with pytest.raises(NotANumber):

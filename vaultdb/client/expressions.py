@@ -90,7 +90,7 @@ class Key:
     def value(self) -> Operand:
         """The key's value. `<`, `<=`, `>` and `>=` compare a number numerically, and the transaction fails with
         NotANumber if the stored value is not a number. So do `==` and `!=` if the codec reads Decimals, as DECIMAL and
-        DECIMAL_JSON do, but `==` is simply false for a document or a word unless the codec is DECIMAL. Everything else
+        DECIMAL_JSON do, but a document or a word simply differs from a number unless the codec is DECIMAL. The rest
         is compared byte by byte. A missing key differs from every value, and is neither less nor greater.
 
         Comparing with a number raises BadRequest if the codec is binary and does not preserve numeric order.

@@ -47,10 +47,10 @@ from vaultdb.client._core.requests import (
     value_of,
 )
 from vaultdb.client._core.steps import Steps
-from vaultdb.client.codecs import BUILT_IN, BYTES, Codec, codec_of, reads_decimal_text, reads_decimals
+from vaultdb.client.codecs import BUILT_IN, BYTES, DECIMAL, Codec, codec_of, reads_decimal_text, reads_decimals
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
-from vaultdb.errors import BadRequest, Incomplete, Unreadable, VaultError
+from vaultdb.errors import BadRequest, Incomplete, NotANumber, Unreadable, VaultError
 
 V = TypeVar("V")
 _NONE_TYPE = type(None)
@@ -213,7 +213,16 @@ class ClientCalls(Generic[V]):
         return self._txn(Txn(encoded, self._operations(then), self._operations(otherwise)), once)
 
     def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
-        answer = yield from self.write(request, once=once)
+        try:
+            answer = yield from self.write(request, once=once)
+        except NotANumber as error:  # A document or a word differs from every number, as a comparison of bytes shows.
+            for at, (key, what, relation, number) in enumerate(request.compare):
+                is_cause = error.about.get("operation") == f"compare[{at}]" and (what, relation) == ("number", "!=")
+                if is_cause and self._for_key(key).codec is not DECIMAL:
+                    compare = [*request.compare]
+                    compare[at] = Comparison(key, "value", relation, number.encode())
+                    return (yield from self._txn(request._replace(compare=compare), once))
+            raise
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise
         results: list[Any] = []
