@@ -39,7 +39,7 @@ The other modules are:
     merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
     databases.py, prefixing.py           the databases of SELECT, and the commands of those that have a key prefix
     elements.py                          reads collections for the HTTP API
-    unsupported.py                       counts unsupported commands, and refusals at a limit
+    unsupported.py                       explains and counts unsupported commands, and refusals at a limit
     long_replies.py                      encodes replies with many elements in time slices
     sentinel.py                          directs Sentinel clients to a node that works
     server.py                            the listening sockets

@@ -27,9 +27,10 @@ from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.databases import warn_if_shared
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
-from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Reply, error_reply, wrong_arity
+from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Reply, Unsupported, error_reply, wrong_arity
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
+from vaultdb.api.resp.unsupported import unknown_command
 from vaultdb.api.resp.usage import ArgumentSpec, arity_of, key_positions, parse_usage
 from vaultdb.runtime.clock import wall_ms
 
@@ -115,7 +116,8 @@ class RedisCommand:
         return None
 
     def _not_in_multi(self) -> CommandError:
-        return CommandError(f"ERR {self.name.upper()} is not allowed inside MULTI")
+        kind = CommandError if self.group == NATIVE_GROUP else Unsupported
+        return kind(f"ERR {self.name.upper()} is not allowed inside MULTI; send it separately")
 
 
 @dataclass(slots=True)
@@ -125,7 +127,7 @@ class SessionCommand(RedisCommand):
     handler: SessionHandler
 
     def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
-        return KEYLESS_CALL._replace(after=partial(self.handler, session, arguments))
+        return KEYLESS_CALL._replace(after=partial(self.handler, session, arguments), request=[self.name.encode()])
 
 
 @dataclass(slots=True)
@@ -259,7 +261,8 @@ class Subcommands:
         subcommand = arguments[0].decode(errors="replace")
         arity, handler = self._handlers.get(arguments[0].upper(), (0, None))
         if handler is None:
-            raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try {self._name.upper()} HELP.")
+            message = f"ERR unknown subcommand '{subcommand}'. Try {self._name.upper()} HELP."
+            raise unknown_command(b"%b %b" % (self._name.encode(), arguments[0]), message)
         if not _matches_arity(arity, 1 + len(arguments)):
             raise wrong_arity(f"{self._name}|{subcommand.lower()}")
         return handler

@@ -25,7 +25,7 @@ from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
-from vaultdb.api.resp.replies import encode_push, error
+from vaultdb.api.resp.replies import Refusal, encode_push, error
 from vaultdb.api.resp.sentinel import Member, Sentinel
 from vaultdb.api.resp.session import RedisServerIdentity, RedisSession
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
@@ -265,6 +265,9 @@ class RedisConnection(asyncio.Protocol):
         except RespProtocolError as malformed:
             self._unparsed.clear()
             self._protocol_error(str(malformed))
+            login = self.dispatcher.session.login
+            if "limit" in str(malformed) and (login is None or login.principal is not None):
+                self._connections.unsupported.add(Refusal("", str(malformed), is_limit=True), self._load)
 
     def _parse_batch(self) -> None:
         """Parse until a full batch of requests is waiting, and only then dispatch them, so that their writes share a

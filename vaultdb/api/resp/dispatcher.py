@@ -39,6 +39,7 @@ from vaultdb.api.resp.replies import (
     WRONG_PORT_RESPONSE,
     CommandError,
     EncodedReply,
+    RefusalReply,
     Reply,
     encode,
     get_replies,
@@ -49,6 +50,7 @@ from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.api.resp.txn.batches import MergeLimit, may_succeed_in_parts
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.pages import TransactionNeeded
+from vaultdb.api.resp.unsupported import unknown_command
 from vaultdb.api.resp.writer import RespWriter
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
@@ -89,6 +91,7 @@ class CommandDispatcher:
         self.is_write_paused = False
         self._load = session.load
         self._outcomes = session.server.counters.redis
+        self._unsupported = session.server.unsupported
         self._slow_log = session.server.counters.load.slow
         self._started_ns = 0
         """The time at which the running operation began."""
@@ -221,7 +224,8 @@ class CommandDispatcher:
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             if session.queue is not None and (command is None or command.is_queued):
                 session.has_queue_error = True
-            batch.add_reply(failure_reply(command, error))
+            is_unknown = request[0].upper() not in COMMANDS
+            batch.add_reply(failure_reply(command, unknown_command(request[0], str(error)) if is_unknown else error))
         return True
 
     def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
@@ -287,6 +291,8 @@ class CommandDispatcher:
         if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._merge_limit.on_success()
+            if RefusalReply in map(type, outcome.replies):
+                self._unsupported.observe(outcome.replies, [call.request for call in calls], self._load)
             self._finish_transaction(outcome.replies)
         elif len(calls) > 1 and may_succeed_in_parts(outcome):
             self._merge_limit.on_refusal(len(calls))
@@ -375,8 +381,8 @@ class CommandDispatcher:
         else:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
-                if self._node is not None:
-                    session.server.unsupported.observe(reply, self._load, self._first_request)
+            if self._node is not None:
+                self._unsupported.observe(replies, repeat(self._first_request), self._load)
             for position, reply in enumerate(sent):
                 if self._close_instead_of(reply):
                     data = b"".join([encode(earlier, protocol) for earlier in sent[:position]])

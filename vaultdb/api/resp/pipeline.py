@@ -23,7 +23,7 @@ from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
-from vaultdb.api.resp.replies import CommandError, Reply, error_reply, reply_bytes
+from vaultdb.api.resp.replies import CommandError, RefusalReply, Reply, error_reply, reply_bytes
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Forbidden, Unavailable, Unknown, VaultError
 from vaultdb.kv import commands
@@ -201,4 +201,9 @@ def failure_reply(command: RedisCommand | None, error: Exception) -> Reply:
     """
     if not isinstance(error, VaultError | CommandError):
         logger("api.redis").error("command failed", exc_info=error)
-    return error_reply(error) if command is None else command.encode_error(error)
+    if command is None:
+        return error_reply(error)
+    reply = command.encode_error(error)
+    if type(reply) is RefusalReply:
+        reply.refusals = [one._replace(command=one.command or command.name.upper()) for one in reply.refusals]
+    return reply

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import (
+    BadRequest,
     Busy,
     Forbidden,
     InsufficientStorage,
@@ -40,11 +41,25 @@ class EncodedReply(bytes):
     """A reply that is already in wire format."""
 
 
-class LimitReply(EncodedReply):
-    """The error reply to a request that has exceeded one of our limits."""
+class Refusal(NamedTuple):
+    """Says for `status` why we have refused a command that Redis would execute. It names no key."""
 
-    reason = "a key, value or command is too large"
-    """The text for `status`, which names no key."""
+    command: str
+    """The name of the command, or "" if it is that of the request."""
+    reason: str
+    is_limit: bool = False
+
+
+class RefusalReply(EncodedReply):
+    """The error reply to a request that Redis would execute, or any reply of a script that has made such calls."""
+
+    refusals: Sequence[Refusal]
+
+    @classmethod
+    def of(cls, encoded: bytes, refusals: Sequence[Refusal]) -> RefusalReply:
+        reply = cls(encoded)
+        reply.refusals = refusals
+        return reply
 
 
 class SetReply(list[Reply]):
@@ -68,6 +83,14 @@ class CommandError(Exception):
 
 class LimitExceeded(CommandError):
     """A command that Redis would execute has exceeded one of our limits. Its whole transaction fails."""
+
+
+class Unsupported(CommandError):
+    """Redis would execute the command, but we never do. The message gives the reason, and any remedy."""
+
+    def __init__(self, message: str, refusal: Refusal | None = None) -> None:
+        super().__init__(message)
+        self.refusal = refusal
 
 
 OK = EncodedReply(b"+OK\r\n")
@@ -166,13 +189,8 @@ def error_reply(exception: Exception) -> EncodedReply:
     """Return the reply to a command that raised an exception. Anything but a VaultError or CommandError is a bug, so
     the command's outcome is reported as unknown.
     """
-    if isinstance(exception, TooLarge):
-        return LimitReply(error(f"ERR {exception}"))
-    if isinstance(exception, LimitExceeded):
-        reply = LimitReply(error(str(exception)))
-        if "'" not in str(exception) and '"' not in str(exception):
-            reply.reason = str(exception).partition(" ")[2]
-        return reply
+    if isinstance(exception, LimitExceeded | Unsupported | TooLarge) or type(exception) is BadRequest:
+        return _refusal_reply(exception)
     if isinstance(exception, CommandError):
         return error(str(exception))
     if isinstance(exception, NotANumber):
@@ -182,6 +200,15 @@ def error_reply(exception: Exception) -> EncodedReply:
     if isinstance(exception, VaultError):
         return error(f"{error_code(exception)} {exception}")
     return error(_INTERNAL_ERROR)
+
+
+def _refusal_reply(exception: Exception) -> RefusalReply:
+    message = str(exception) if isinstance(exception, CommandError) else f"ERR {exception}"
+    is_limit, reason = isinstance(exception, LimitExceeded | TooLarge), message.partition(" ")[2]
+    if "'" in reason or '"' in reason:  # It quotes a key.
+        reason = "a key, value or command is too large" if is_limit else "a key or value is not allowed"
+    refusal = exception.refusal if isinstance(exception, Unsupported) else None
+    return RefusalReply.of(error(message), [refusal or Refusal("", reason, is_limit)])
 
 
 def status_of(reply: Reply) -> int:
@@ -258,7 +285,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if kind is float:
         text = format_double(reply)
         return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == 2 else b",%b\r\n" % text
-    if kind is LimitReply:
+    if kind is RefusalReply:
         return bytes(reply)
     if kind is Blocked:
         return encode(reply.reply, protocol)

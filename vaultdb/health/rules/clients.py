@@ -18,7 +18,7 @@ def unsupported_commands(_: ClusterObservation, node: NodeObservation) -> Iterat
     ]
     uses = [
         f"{one.command} from {one.client} ({'once' if one.count == 1 else f'{one.count:,} times'}"
-        + (f": {one.limit})" if one.limit else ")")
+        + (f": {reason})" if (reason := one.limit or one.reason) else ")")
         for one in recent
     ]
     if uses:

@@ -21,7 +21,7 @@ from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import NodeCommand, SessionCommand, SessionHandler, Subcommands, reply_ok
 from vaultdb.api.resp.databases import COMMON_PREFIX, PREFIXES
-from vaultdb.api.resp.replies import OK, CommandError, Reply
+from vaultdb.api.resp.replies import OK, CommandError, Refusal, Reply, Unsupported
 from vaultdb.api.resp.session import REDIS_VERSION, RedisSession
 from vaultdb.errors import Forbidden, VaultError
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ns
@@ -29,6 +29,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ns
 _COUNT_PAUSE_FACTOR = 20
 """The pause after counting all keys, as a multiple of the time that the count took."""
 _COUNT_WAIT_S = 0.1
+_FIXED_SETTINGS = Refusal("CONFIG SET", "the settings of Redis cannot be changed")
 _EVENTS, _EVENTS_WITHOUT_EXPIRED = "g$xKE", "g$KE"
 """The supported classes of keyspace notifications, in the notation of Redis's `notify-keyspace-events`: the events set,
 del and expired, on both keyspace and keyevent channels. The second string lacks `expired`, and applies until the
@@ -177,13 +178,15 @@ def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
     for name, value in zip(arguments[::2], arguments[1::2], strict=False):
         setting, text = name.decode(errors="replace").lower(), value.decode(errors="replace")
         if len(arguments) % 2 or setting not in settings:
-            raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{setting}'")
+            message = f"ERR Unknown option or number of arguments for CONFIG SET - '{setting}'"
+            raise CommandError(message) if len(arguments) % 2 else Unsupported(message, _FIXED_SETTINGS)
         is_unchanged = text == settings[setting]
         if setting == "notify-keyspace-events":
             is_unchanged = set(text) <= {*settings[setting], "A"}
         if not is_unchanged:
             reason = f"it is always {settings[setting] or 'empty'} here"
-            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
+            message = f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}"
+            raise Unsupported(message, _FIXED_SETTINGS)
     return OK
 
 

@@ -7,7 +7,7 @@ from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import PART_KEYS_MAX, Node, read
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand, SessionCommand
-from vaultdb.api.resp.replies import NULL_ARRAY, OK, CommandError, Reply
+from vaultdb.api.resp.replies import NULL_ARRAY, OK, CommandError, LimitExceeded, RefusalReply, Reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import state_of
 from vaultdb.kv import commands
@@ -39,7 +39,7 @@ async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     for key in keys:
         commands.check_key(key)
     if len(session.watched) + len(keys) > limits.COMMAND_OPERATIONS_MAX:
-        raise CommandError(f"ERR at most {limits.COMMAND_OPERATIONS_MAX} keys can be watched")
+        raise LimitExceeded(f"ERR at most {limits.COMMAND_OPERATIONS_MAX} keys can be watched")
     while keys:
         found = (await read(node, keys[:PART_KEYS_MAX], LINEARIZABLE)).found
         session.watched.update(zip(keys, map(state_of, found), strict=False))
@@ -55,9 +55,11 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
     if is_faulty:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     replies = await session.server.transactions.execute(node, session, calls, watched)
-    for reply in replies or ():
-        session.server.unsupported.observe(reply, session.load)
-    return NULL_ARRAY if replies is None else replies
+    if replies is None:
+        return NULL_ARRAY
+    if RefusalReply in map(type, replies):
+        session.server.unsupported.observe(replies, [call.request for call in calls], session.load)
+    return replies
 
 
 COMMANDS = (

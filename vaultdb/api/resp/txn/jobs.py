@@ -75,6 +75,8 @@ class JobDone(NamedTuple):
     """The size of the arguments with which scripts have changed collections. It counts towards the token's limit."""
     used_keys: Sequence[bytes] = ()
     """The undeclared keys that scripts have read."""
+    refusals: Sequence[tuple[int, str, str]] = ()
+    """The unsupported commands that the requests have called: the position of the request, the name and the reason."""
 
 
 class JobRefused(NamedTuple):
