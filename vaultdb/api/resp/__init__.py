@@ -41,6 +41,7 @@ The other modules are:
     elements.py                          reads collections for the HTTP API
     unsupported.py                       explains and counts unsupported commands, and refusals at a limit
     long_replies.py                      encodes replies with many elements in time slices
+    monitor.py                           sends the requests of all clients to those that have sent MONITOR
     sentinel.py                          directs Sentinel clients to a node that works
     server.py                            the listening sockets
     session.py, login.py                 the state of one connection

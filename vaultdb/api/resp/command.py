@@ -27,6 +27,7 @@ from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.databases import warn_if_shared
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
+from vaultdb.api.resp.pubsub.events import NotifyingBuffer
 from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Reply, Unsupported, error_reply, wrong_arity
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
@@ -168,6 +169,9 @@ class KeyCommand(RedisCommand):
         """Execute the command on a buffer of its keys. Raises CommandError, Rejected or LogTimeNeeded."""
         if self.is_for_collections:
             buffer.require_collections()
+        if type(buffer) is NotifyingBuffer and self.writes and not buffer.is_observing:
+            execute = partial(self.execute, arguments, buffer)
+            return buffer.observe(self.name, arguments, self.keys_of(arguments), execute)
         if self.handler is not None:
             return self.handler(buffer, arguments)
         plan = None if self.plan is None else self.plan(arguments)

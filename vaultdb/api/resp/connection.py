@@ -7,8 +7,10 @@ connection has at most one, and a sweep over all connections runs several times 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import select
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import cast
 
 from vaultdb import limits
@@ -17,13 +19,16 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import UnrestrictedNode
 from vaultdb.api.resp.blocking import BlockedClients
+from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.merging import PIPELINE_JOB
-from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
+from vaultdb.api.resp.monitor import Monitor
+from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
+from vaultdb.api.resp.pubsub.notifier import Notifier
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import Refusal, encode_push, error
 from vaultdb.api.resp.sentinel import Member, Sentinel
@@ -37,10 +42,9 @@ from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
 from vaultdb.net import hosts
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime import loop_slices
-from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 PIECE_BYTES = 2 * limits.KIB
 """The parser cannot be interrupted, so it is fed this many bytes at a time."""
@@ -73,15 +77,19 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.counters = counters or ApiCounters()
         self.identity = identity
         self.broker = broker
-        self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
+        self.notifier = Notifier(node, broker)
+        self.subscriber_counts = SubscriberCounts(node, identity.name, broker, self.notifier)
+        self.monitors: dict[int, Monitor] = {}
         me = Member(identity.name, identity.host, identity.port)
         self.sentinel = Sentinel(node, identity.cluster, me, self, identity.trust)
         script_process = ScriptProcess(identity.name)
-        self.transactions = TxnCoordinator(node, broker, ScriptStore(node, script_process.check), script_process)
+        script_store = ScriptStore(node, script_process.check)
+        self.transactions = TxnCoordinator(node, broker, self.notifier, script_store, script_process)
         self.blocked_clients = BlockedClients(node, self.transactions)
         self.unsupported = UnsupportedCommands()
         self.accepted = 0
         self.started_ns = monotonic_ns()
+        self.reset_totals = 0, 0
 
     def __call__(self) -> RedisConnection:
         return RedisConnection(self)
@@ -89,10 +97,6 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
     @property
     def commands_total(self) -> int:
         return self.counters.redis.answered
-
-    @property
-    def has_authors(self) -> bool:
-        return self.node.commands_in_use >= COMMANDS_WITH_AUTHORS
 
     def sessions(self) -> list[RedisSession]:
         return [connection.dispatcher.session for connection in self.open]
@@ -106,9 +110,23 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
     def kill(self, client_ids: Collection[int]) -> None:
         for connection in list(self.open):
             if connection.dispatcher.session.client_id in client_ids:
-                connection.transport.abort()
-                connection.disconnect()
-                self.remove(connection)
+                connection.abort()
+
+    def abort_all(self) -> None:
+        for connection in list(self.open):
+            connection.abort()
+
+    def add_monitor(self, client_id: int, is_authorized: Callable[[], bool]) -> None:
+        for connection in self.open:
+            connection.leave_fast_path()
+            if connection.dispatcher.session.client_id == client_id and not connection.is_lost:
+                self.monitors[client_id] = Monitor(connection.push, is_authorized, connection.abort)
+
+    def sweep(self, now_ns: int) -> None:
+        super().sweep(now_ns)
+        self.notifier.is_due = True
+        for connection in [connection for connection in self.open if connection.dispatcher.latest_request]:
+            connection.note_activity(now_ns)
 
 
 class RedisConnection(asyncio.Protocol):
@@ -129,6 +147,9 @@ class RedisConnection(asyncio.Protocol):
         self._final_error = b""
         self._is_ending = False
         """Whether further input is ignored, and the connection closes after the outstanding replies."""
+        self.is_lost = False
+        """Whether the socket is closed. The connection counts as open until its requests have been executed."""
+        self._active_ns, self._latest_command = monotonic_ns(), "NULL"
         self._is_read_paused = False
         self._is_throttled = False
         self._fast_get_level: ConsistencyLevel | None = None
@@ -150,6 +171,7 @@ class RedisConnection(asyncio.Protocol):
         session = RedisSession(
             connections, self._subscriber, self._watches, self._load, connections.accepted, address, local_host
         )
+        session.connection_fields = self._fields
         if connections.authenticator is not None:
             login = RedisLogin(connections.authenticator, self._load, client_common_name(transport))
             session.login = self._subscriber.login = login
@@ -168,17 +190,33 @@ class RedisConnection(asyncio.Protocol):
         elif self.dispatcher.is_awaiting_login:
             self.deadline_ns = connections.deadline_ns()
 
-    def connection_lost(self, _: Exception | None) -> None:
-        """Drop the waiting requests. Commands in flight are still executed, unless they are long."""
-        self._is_ending = self.dispatcher.session.has_left = True
-        self._unparsed.clear()
-        self.dispatcher.waiting.clear()
-        self.dispatcher.stop_blocking()
+    def connection_lost(self, error: Exception | None) -> None:
+        """Go on executing the requests that have arrived, because a producer need not wait for its replies. Long and
+        blocking commands are stopped, and requests that only read are dropped.
+        """
+        dispatcher = self.dispatcher
+        if error is not None and not self._is_ending:
+            self._read_rest()
+        self.is_lost = self._is_ending = dispatcher.session.has_left = True
+        self.deadline_ns, dispatcher.is_write_paused = _NEVER, False
+        if not self._unparsed and not any(map(_may_write, dispatcher.waiting)):
+            dispatcher.waiting.clear()
+        dispatcher.stop_blocking()
+        self._connections.monitors.pop(dispatcher.session.client_id, None)
         self._subscriber.close()
         self._watches.close()
         self._writer.resume()  # A long reply may be waiting for the client to read.
-        self._load.close()
-        self._connections.remove(self)
+        dispatcher.dispatch()
+        self._update_state()
+
+    def _read_rest(self) -> None:
+        """Take what the kernel has received. The transport stops reading as soon as a reply cannot be sent."""
+        socket = self.transport.get_extra_info("socket")
+        if socket is not None and self.transport.get_extra_info("ssl_object") is None:
+            with contextlib.suppress(OSError):
+                while data := os.read(socket.fileno(), limits.MIB):
+                    self._load.received_bytes += len(data)
+                    self._unparsed += data
 
     def data_received(self, data: bytes) -> None:
         LOOP_TIMER.enter("Redis commands")
@@ -245,8 +283,41 @@ class RedisConnection(asyncio.Protocol):
         self.dispatcher.stop_blocking()
         self._update_state()
 
+    def abort(self) -> None:
+        """Drop the waiting requests and close the socket. Commands in flight are still executed, but not answered."""
+        self.transport.abort()
+        self.disconnect()
+        self._connections.monitors.pop(self.dispatcher.session.client_id, None)
+        self._connections.remove(self)
+
+    def leave_fast_path(self) -> None:
+        self._fast_get_level = None
+
+    def note_activity(self, now_ns: int) -> None:
+        """Take the dispatcher's latest request. Doing this only in sweeps keeps the clock off the path of requests."""
+        request, self.dispatcher.latest_request = self.dispatcher.latest_request, None
+        if request is not None:
+            self._active_ns, self._latest_command = now_ns, _command_name(request)
+
+    def _fields(self) -> dict[str, object]:
+        self.note_activity(now_ns := monotonic_ns())
+        socket = None if self.is_lost else self.transport.get_extra_info("socket")
+        unparsed_bytes = len(self._unparsed) + self._parser.unfinished_bytes
+        unsent_bytes = 0 if self.is_lost else self.transport.get_write_buffer_size()
+        return {
+            "fd": -1 if socket is None else socket.fileno(),
+            "idle": (now_ns - self._active_ns) // NS_PER_S,
+            "qbuf": unparsed_bytes,
+            "omem": unsent_bytes,
+            "tot-mem": unparsed_bytes + unsent_bytes + self.dispatcher.session.queue_bytes,
+            "events": "r" * (not self._is_read_paused) + "w" * bool(unsent_bytes),
+            "cmd": self._latest_command,
+        }
+
     def on_deadline(self) -> None:
-        if self.dispatcher.is_write_paused or self.transport.is_closing():
+        if self.dispatcher.is_write_paused:
+            self.abort()
+        elif self.transport.is_closing():
             self.transport.abort()
         elif self.dispatcher.is_busy or self._unparsed:
             self.deadline_ns = _NEVER  # `_update_state` sets it again after the replies
@@ -266,7 +337,9 @@ class RedisConnection(asyncio.Protocol):
             self._unparsed.clear()
             self._protocol_error(str(malformed))
             login = self.dispatcher.session.login
-            if "limit" in str(malformed) and (login is None or login.principal is not None):
+            if ("limit" in str(malformed) or "arguments" in str(malformed)) and (
+                login is None or login.principal is not None
+            ):
                 self._connections.unsupported.add(Refusal("", str(malformed), is_limit=True), self._load)
 
     def _parse_batch(self) -> None:
@@ -303,6 +376,11 @@ class RedisConnection(asyncio.Protocol):
         self._writer.write(encode_push(message, self.dispatcher.session.protocol))
         self._writer.enforce_unread_limit()
 
+    def push(self, data: bytes) -> None:
+        """Send something that the client has not requested."""
+        self._writer.write(data)
+        self._writer.enforce_unread_limit()
+
     def _throttle(self) -> None:
         """Stop reading for a moment. Commands that have already arrived are not delayed, so a keepalive in a pipeline
         does not wait once for each refused command before it.
@@ -322,16 +400,19 @@ class RedisConnection(asyncio.Protocol):
         was sent.
         """
         dispatcher = self.dispatcher
-        if self.transport.is_closing():
-            return
-        if self._load.must_throttle:
-            self._throttle()
         if self._unparsed:
             if dispatcher.session.has_quit:
                 self._unparsed.clear()
             elif not self._is_parse_deferred and len(dispatcher.waiting) < COMMANDS_MAX:
                 self._is_parse_deferred = True
                 loop_slices.defer(PIPELINE_JOB, self._resume_parsing)
+        if self.is_lost or self.transport.is_closing():
+            if self.is_lost and not (dispatcher.is_busy or self._unparsed):
+                self._load.close()
+                self._connections.remove(self)
+            return
+        if self._load.must_throttle:
+            self._throttle()
         if dispatcher.is_busy or self._unparsed:
             if not self._is_read_paused and self._unanswered_bytes > limits.REDIS_READ_AHEAD_BYTES:
                 self._is_read_paused = True
@@ -362,6 +443,19 @@ class RedisConnection(asyncio.Protocol):
             self._fast_get_level = dispatcher.session.fast_get_level
         elif self.deadline_ns == _NEVER:
             self.deadline_ns = self._connections.deadline_ns()
+
+
+def _may_write(request: RespRequest) -> bool:
+    command = COMMANDS.get(request[0].upper())
+    return command is not None and (command.writes or command.group == "scripting")
+
+
+def _command_name(request: RespRequest) -> str:
+    """Return the name that CLIENT LIST shows for a request. It never contains other text that the client has sent."""
+    if (command := COMMANDS.get(request[0].upper())) is None:
+        return "NULL"
+    name = b"|".join(request[:2]).lower() if command.subcommands is not None else b""
+    return name.decode() if command.subcommands is not None and name in command.subcommands.usages else command.name
 
 
 def _is_short_pipeline(data: bytes) -> bool:

@@ -31,6 +31,7 @@ from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.long_replies import is_long, send_in_slices
 from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
+from vaultdb.api.resp.monitor import report
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import COMMANDS_MAX, KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
@@ -59,7 +60,7 @@ from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
 
 _WHILE_SUBSCRIBED = frozenset(
-    ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
+    ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
 )  # fmt: skip
 _SUBSCRIBED = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
 """The error for other commands while subscribed. RESP2 cannot distinguish a reply from a pub/sub message."""
@@ -67,6 +68,7 @@ _BEFORE_LOGIN = frozenset(("auth", "hello", "quit", "reset"))
 _NO_LOGIN = "NOAUTH Authentication required."
 _GET = (b"GET", b"get")
 _NO_REQUEST: RespRequest = []
+_GET_REQUEST: RespRequest = [b"GET", b"key"]
 _WRAPPER_WORDS = {"vault.once": 4, "vault.idempotent": 2}
 """For each command that wraps another command, the number of words in the request before the wrapped command's name."""
 
@@ -99,6 +101,11 @@ class CommandDispatcher:
         """The first request of the batch or command in flight. The slow request log lists the operation under this
         request's command name and key.
         """
+        self.latest_request: RespRequest | None = None
+        """The first request of the latest operation, until the connection takes it for CLIENT LIST."""
+        self._monitors = session.server.monitors
+        self._requeued = 0
+        """How many of the first waiting requests the monitors have been sent already."""
         self._node: Node | None = node
         """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
         or the token cannot be checked.
@@ -146,10 +153,11 @@ class CommandDispatcher:
                 return
             if session.login is not None and not self._update_rights(session.login):
                 return
-            count, first = len(waiting), waiting[0]
+            count = len(waiting)
+            self.latest_request = first = waiting[0]
             # Within MULTI, without replies, or while subscribed, commands behave differently, so no fast path applies.
             is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
-            node = None if is_special else self._node
+            node = None if is_special or self._monitors else self._node
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
                 self._fill_batch(PipelineBatch(session), count, is_unrestricted=node is not None)
             if self.is_in_flight:
@@ -173,7 +181,10 @@ class CommandDispatcher:
                 return
             if not self._dispatch_request(waiting[0], batch, is_unrestricted):
                 break
-            waiting.popleft()
+            if is_unrestricted:
+                waiting.popleft()
+            else:
+                self._report(waiting.popleft())
         if session.has_quit:
             waiting.clear()
         if batch.needs_node:
@@ -281,6 +292,8 @@ class CommandDispatcher:
     async def _begin_merged(self, node: Node, first: CommandCall) -> None:
         calls = await take_mergeable(first, self.waiting, self.session, self._merge_limit.count)
         self._load.write_requests += sum([call.writes for call in calls[1:]])
+        for call in calls[1:] if self._monitors else ():
+            self._report([*call.request])
         callback = partial(self._on_transaction_done, calls)
         try:
             self.session.server.transactions.begin(node, self.session, calls, callback)
@@ -298,6 +311,7 @@ class CommandDispatcher:
             self._merge_limit.on_refusal(len(calls))
             self._load.write_requests -= sum([call.writes for call in calls])
             self.waiting.extendleft([list(call.request) for call in reversed(calls)])
+            self._requeued += len(calls) if self._monitors else 0
             self._resume()
         else:
             self._finish([failure_reply(None, outcome)] * len(calls))
@@ -332,7 +346,12 @@ class CommandDispatcher:
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             reply = failure_reply(command, error)
         status, self.session.batch_status = self.session.batch_status, 200
-        if command.name == "exec":
+        if (after_reply := self.session.after_reply) is not None:
+            self.session.after_reply = None
+            self._send_replies([reply], status)
+            after_reply()
+            self._finish([])
+        elif command.name == "exec":
             self._finish_transaction([reply])
         else:
             self._finish([reply], status)
@@ -361,7 +380,7 @@ class CommandDispatcher:
         status under which replies that are not errors are counted.
         """
         if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
-            self._log_slow(max(status, *map(status_of, replies)))
+            self._log_slow(max([status, *map(status_of, replies)]))
         self._send_replies(replies, status)
         self._first_request = _NO_REQUEST
         self._resume()
@@ -425,6 +444,15 @@ class CommandDispatcher:
             self._outcomes.count(status, requests)
             self._load.count_failure(status, requests)
 
+    def _report(self, request: RespRequest) -> None:
+        """Send a request to the monitors, unless it is unknown or its client has not logged in."""
+        if not self._monitors:
+            self._requeued = 0
+        elif self._requeued:
+            self._requeued -= 1
+        elif self._node is not None and request[0].upper() in COMMANDS and request[0].upper() != b"MONITOR":
+            report(self._monitors, self.session.key_database, self.session.address, request)
+
     def _log_slow(self, status: int) -> None:
         """Record the running operation as slow, under the name and the first key of its first command."""
         request, name, keys = self._first_request, "unknown", []
@@ -484,6 +512,7 @@ class CommandDispatcher:
         False if they must be parsed and dispatched like other commands.
         """
         login, count = self.session.login, len(keys)
+        self.latest_request = _GET_REQUEST
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
         if node is None or count > KEYS_MAX:
             return False

@@ -21,7 +21,7 @@ from vaultdb.api.gateway.writes import message_bytes
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
-from vaultdb.api.resp.command import RedisCommand
+from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import CommandError, RefusalReply, Reply, error_reply, reply_bytes
 from vaultdb.api.resp.session import RedisSession
@@ -40,6 +40,8 @@ READS_BETWEEN_MAX = 7
 writes. Such reads may read at most 16 MiB per log entry, and each value counts twice toward that limit: once for being
 read and once for being returned.
 """
+_PLAIN_FIELDS = 2
+"""The length of a DELETE, or of a PUT without a ttl. The history has all their events."""
 _KNOWN_REPLY_BYTES_MAX = limits.MIB
 """A batch ends once its immediate replies exceed this size, so that the client must read them first."""
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
@@ -189,6 +191,8 @@ def outcome_reply(
         session.revision = max(session.revision, outcome.revision)
         if isinstance(plan, ReadPlan):
             outcome = ReadValues(outcome.op_results, outcome.revision, 0)
+        elif len(plan.command) > _PLAIN_FIELDS and command.group != NATIVE_GROUP:
+            session.server.notifier.after_write(plan.command, outcome)
     try:
         return plan.make_reply(outcome)  # type: ignore[arg-type]
     except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests

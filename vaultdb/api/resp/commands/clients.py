@@ -1,4 +1,4 @@
-"""Commands about the other clients of this node: CLIENT LIST, CLIENT KILL, CLIENT UNBLOCK and SLOWLOG.
+"""Commands about the other clients of this node: CLIENT LIST, CLIENT KILL, CLIENT UNBLOCK, SLOWLOG and MONITOR.
 
 If tokens are required, a client sees and kills only the connections of its own token, unless it has a right to more.
 """
@@ -6,13 +6,15 @@ If tokens are required, a client sees and kills only the connections of its own 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from vaultdb.api.auth.rights import ALL_RIGHTS, MEMBERS, METRICS, Rights
 from vaultdb.api.load.slow_log import SlowRequest
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import SessionCommand, Subcommands
-from vaultdb.api.resp.replies import NULL_ARRAY, OK, SYNTAX, CommandError, Reply, error
+from vaultdb.api.resp.replies import NULL_ARRAY, OK, SYNTAX, CommandError, Reply, error, wrong_arity
 from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import Forbidden
 from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
 from vaultdb.runtime.logs import audit_logger
 
@@ -38,28 +40,49 @@ def _age_s(session: RedisSession) -> int:
 
 
 def client_info(session: RedisSession) -> bytes:
-    """Return the session's line in the format of CLIENT LIST."""
+    """Return the session's line in the format of CLIENT LIST. Some clients fail without the fields that are always 0."""
     subscriber, queue = session.subscriber, session.queue
+    states = {
+        "O": session.client_id in session.server.monitors,
+        "P": subscriber.count,
+        "x": queue is not None,
+        "b": session.is_blocked,
+    }
     fields = {
         "id": session.client_id,
         "addr": session.address,
+        "laddr": session.local_address,
         "name": session.name.decode(),
         "age": _age_s(session),
-        "flags": "b" if session.is_blocked else "P" if subscriber.count else "N" if queue is None else "x",
+        "flags": "".join([*filter(states.get, states), *sorted(session.flags, reverse=True)]) or "N",
         "db": session.database,
-        "sub": len(subscriber.channels),
+        "sub": len(subscriber.channels) - subscriber.shard_count,
         "psub": len(subscriber.patterns),
+        "ssub": subscriber.shard_count,
         "multi": -1 if queue is None else len(queue),
+        "watch": len(session.watched),
+        "multi-mem": session.queue_bytes,
+        **session.connection_fields(),
+        **dict.fromkeys(("qbuf-free", "argv-mem", "obl", "oll"), 0),
         "user": session.user,
+        "redir": -1,
         "resp": session.protocol,
+        **{name: session.library.get(name, "") for name in ("lib-name", "lib-ver")},
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
 def client_list(session: RedisSession, arguments: Arguments) -> Reply:
-    if arguments:
-        raise CommandError("ERR CLIENT LIST does not support options; it always lists all connections to this node")
-    return b"".join(map(client_info, _sessions(session, METRICS, MEMBERS)))
+    sessions = sorted(_sessions(session, METRICS, MEMBERS), key=lambda one: one.client_id)
+    option = arguments[0].upper() if arguments else b""
+    if option == b"ID" and len(arguments) > 1:
+        ids = {parse_integer(text, "ERR Invalid client ID") for text in arguments[1:]}
+        sessions = [one for one in sessions if one.client_id in ids]
+    elif option == b"TYPE" and len(arguments) == 2:
+        sessions = [*filter(_kill_filter(session, option, arguments[1]), sessions)]
+    elif arguments:
+        raise CommandError(SYNTAX)
+    return b"".join(map(client_info, sessions))
 
 
 def client_kill(session: RedisSession, arguments: Arguments) -> Reply:
@@ -132,6 +155,8 @@ def _slowlog_get(session: RedisSession, arguments: Arguments) -> Reply:
     """Execute SLOWLOG GET. Each entry shows the command and its first key, but no other arguments. The key is left out
     if the client may not read it.
     """
+    if len(arguments) > 1:
+        raise wrong_arity("slowlog|get")
     message = "ERR count should be greater than or equal to -1"
     count = parse_integer(arguments[0], message) if arguments else _SLOWLOG_DEFAULT_COUNT
     if count < -1:
@@ -156,6 +181,20 @@ def _slowlog_reset(session: RedisSession, _: Arguments) -> Reply:
     return OK
 
 
+def _monitor(session: RedisSession, _: Arguments) -> Reply:
+    if session.queue is not None:
+        raise CommandError("ERR MONITOR is not allowed inside MULTI")
+    if not _rights(session).reads_all:
+        raise Forbidden("MONITOR shows the keys and values of all clients, so it needs a token that may read all keys")
+    login = session.login
+    if login is None or login.principal is None:
+        session.server.add_monitor(session.client_id, lambda: True)
+    else:
+        session.server.add_monitor(session.client_id, partial(login.authenticator.is_current, login.principal))
+    audit_logger().info("monitor started", identity=None if login is None else session.user, address=session.address)
+    return OK
+
+
 _SLOWLOG = Subcommands(
     "slowlog",
     {"GET [count]": _slowlog_get, "LEN": lambda session, _: len(_slow_requests(session)), "RESET": _slowlog_reset},
@@ -165,4 +204,8 @@ COMMANDS = (
     SessionCommand(
         "slowlog", "List the latest slow requests of this node", _SLOWLOG, group="server", subcommands=_SLOWLOG
     ),
-)
+    SessionCommand(
+        "monitor", "Stream the commands that this node receives", _monitor, group="server", is_queued=False,
+        runs_alone=True,
+    ),
+)  # fmt: skip

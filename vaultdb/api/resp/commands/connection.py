@@ -7,12 +7,13 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from vaultdb import limits
 from vaultdb.api.resp import login
-from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import SessionCommand, Subcommands, reply_ok
+from vaultdb.api.resp.arguments import Arguments, parse_choice, parse_integer
+from vaultdb.api.resp.command import SessionCommand, Subcommands
 from vaultdb.api.resp.commands.clients import client_info, client_kill, client_list, client_unblock
 from vaultdb.api.resp.databases import parse_database
-from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
+from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, LimitExceeded, Reply, simple_string, wrong_arity
 from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall
 
@@ -125,7 +126,26 @@ def _client_reply(session: RedisSession, arguments: Arguments) -> Reply:
     mode = arguments[0].upper()
     if mode not in (b"ON", b"OFF", b"SKIP"):
         raise CommandError(SYNTAX)
-    session.replies_to_suppress = {b"ON": 0, b"OFF": SUPPRESS_ALL, b"SKIP": 2}[mode]
+    if mode != b"SKIP" or session.replies_to_suppress != SUPPRESS_ALL:
+        session.replies_to_suppress = {b"ON": 0, b"OFF": SUPPRESS_ALL, b"SKIP": 2}[mode]
+    return OK
+
+
+def _set_info(session: RedisSession, arguments: Arguments) -> Reply:
+    option, value = arguments[0].decode(errors="replace"), arguments[1]
+    if option.lower() not in ("lib-name", "lib-ver"):
+        raise CommandError(f"ERR Unrecognized option '{option}'")
+    if len(value) > limits.KEY_BYTES_MAX:
+        raise LimitExceeded(f"ERR {option} exceeds the limit of {limits.KEY_BYTES_MAX} bytes")
+    if any(not 33 <= byte <= 126 for byte in value):
+        raise CommandError(f"ERR {option} cannot contain spaces, newlines or special characters.")
+    session.library[option.lower()] = value.decode()
+    return OK
+
+
+def _set_flag(letter: str, session: RedisSession, arguments: Arguments) -> Reply:
+    """Execute NO-EVICT or NO-TOUCH. What they ask for always holds: nothing is evicted, and no access time is kept."""
+    (session.flags.add if parse_choice(arguments[0], b"OFF", b"ON") else session.flags.discard)(letter)
     return OK
 
 
@@ -135,14 +155,14 @@ _CLIENT = Subcommands(
         "ID": lambda session, _: session.client_id,
         "GETNAME": lambda session, _: session.name or None,
         "SETNAME connection-name": _set_name,
-        "SETINFO (LIB-NAME libname | LIB-VER libver)": reply_ok,
+        "SETINFO (LIB-NAME libname | LIB-VER libver)": _set_info,
         "INFO": lambda session, _: client_info(session),
         "LIST ...": client_list,
         "KILL filter ...": client_kill,
         "UNBLOCK client-id [TIMEOUT | ERROR]": client_unblock,
         "REPLY (ON | OFF | SKIP)": _client_reply,
-        "NO-EVICT (ON | OFF)": reply_ok,
-        "NO-TOUCH (ON | OFF)": reply_ok,
+        "NO-EVICT (ON | OFF)": partial(_set_flag, "e"),
+        "NO-TOUCH (ON | OFF)": partial(_set_flag, "T"),
     },
 )
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import NodeCommand, RedisCommand, SessionCommand, Subcommands
-from vaultdb.api.resp.replies import CommandError, Reply, simple_string
+from vaultdb.api.resp.arguments import Arguments, counted_keys
+from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand, Subcommands
+from vaultdb.api.resp.datatypes.scanning import ScanPattern
+from vaultdb.api.resp.replies import SYNTAX, CommandError, Reply, simple_string
 from vaultdb.api.resp.session import RedisSession
 
 
@@ -24,12 +25,27 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
     def docs(_: RedisSession, arguments: Arguments) -> Reply:
         return {command.name.encode(): _docs_entry(command) for command in named(arguments) if command is not None}
 
+    def names(_: RedisSession, arguments: Arguments) -> Reply:
+        found = {one.name.encode(): one for one in commands.values()}
+        match [word.lower() for word in arguments]:
+            case []:
+                return [*found]
+            case [b"filterby", b"module", _]:
+                return []
+            case [b"filterby", b"pattern", pattern]:
+                return [*filter(ScanPattern(pattern).matches, found)]
+            case [b"filterby", b"aclcat", category]:
+                return [name for name, one in found.items() if category.decode(errors="replace") in _categories(one)]
+        raise CommandError(SYNTAX)
+
     def keys(_: RedisSession, arguments: Arguments) -> Reply:
         command = commands.get(arguments[0].upper())
         if command is None:
             raise CommandError("ERR Invalid command specified")
         if not command.accepts(len(arguments)):
             raise CommandError("ERR Invalid number of arguments specified for command")
+        if _is_script(command):
+            return counted_keys(arguments[2:])
         if not command.key_positions[0] and command.find_keys is None:
             raise CommandError("ERR The command has no key arguments")
         return command.keys_of(arguments[1:])
@@ -38,7 +54,7 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
         "command",
         {
             "COUNT": lambda _, __: len(commands),
-            "LIST ...": lambda _, __: [one.name.encode() for one in commands.values()],
+            "LIST ...": names,
             "INFO [command-name+]": info,
             "DOCS [command-name+]": docs,
             "GETKEYS command [arg+]": keys,
@@ -52,12 +68,23 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
     return SessionCommand("command", summary, handler, group="server", arity=-1, subcommands=subcommands)
 
 
+def _is_script(command: RedisCommand) -> bool:
+    return command.group == "scripting" and isinstance(command, KeyCommand)
+
+
+def _categories(command: RedisCommand) -> list[str]:
+    """Return the names of a command's ACL categories in Redis."""
+    group = {"generic": "keyspace", "transactions": "transaction"}.get(command.group, command.group.replace("-", ""))
+    access = ["write" if command.writes else "read"] if command.key_positions[0] or command.find_keys else []
+    return [group, *access, *["blocking"] * command.blocks]
+
+
 def _info_entry(command: RedisCommand) -> Reply:
     uses_data = command.key_positions[0] or command.find_keys or isinstance(command, NodeCommand)
     flags = [simple_string("write" if command.writes else "readonly")] if uses_data else []
     flags += [simple_string("blocking")] if command.blocks else []
-    flags += [simple_string("movablekeys")] if command.find_keys else []
-    categories = [simple_string(f"@{command.group.replace('-', '')}")]
+    flags += [simple_string("movablekeys")] if command.find_keys or _is_script(command) else []
+    categories = [simple_string(f"@{name}") for name in _categories(command)]
     return [command.name.encode(), command.arity, flags, *command.key_positions, categories, [], [], []]
 
 

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
+from vaultdb import limits
 from vaultdb.api.auth.rights import MESSAGE_PREFIX
 from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import KeyCommand, NodeCommand, NodeHandler, SessionCommand, SessionHandler, Subcommands
-from vaultdb.api.resp.patterns import GlobPattern
-from vaultdb.api.resp.pubsub.sentinel_channels import SWITCH_MASTER, check_publishable
-from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode_push
+from vaultdb.api.resp.command import KeyCommand, NodeCommand, SessionCommand, Subcommands
+from vaultdb.api.resp.datatypes.scanning import ScanPattern
+from vaultdb.api.resp.key_listing import select_keys
+from vaultdb.api.resp.login import NOTIFICATION_PREFIX
+from vaultdb.api.resp.pubsub.broker import SHARD_SUFFIX, Subscriber
+from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS, SWITCH_MASTER, check_publishable
+from vaultdb.api.resp.replies import EncodedReply, LimitExceeded, Reply, encode_push, wrong_arity
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import TxnBuffer
-from vaultdb.errors import Forbidden, VaultError
+from vaultdb.errors import Forbidden, Rejected, VaultError
 from vaultdb.kv import commands
 
 _CHANNELS_MAX = 10_000
 """The maximum number of channels and patterns that one connection can subscribe to."""
+_CHANNEL, _PATTERN, _SHARD = "", "p", "s"
+"""The kinds of subscription, by the letter with which their commands begin."""
 
 
 async def _publish(node: Node, session: RedisSession, arguments: Sequence[bytes]) -> Reply:
@@ -41,41 +47,78 @@ def _publish_in_transaction(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     return buffer.publish(channel, message)
 
 
-def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
-    async def handler(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-        subscriber = session.subscriber
-        if subscriber.count + len(arguments) > _CHANNELS_MAX:
-            raise CommandError(f"ERR a connection can subscribe to at most {_CHANNELS_MAX} channels and patterns")
-        count = subscriber.count
-        subscribed = {*subscriber.patterns} if are_patterns else {*subscriber.channels}
-        await subscriber.subscribe(arguments, session.database, are_patterns=are_patterns)
-        if SWITCH_MASTER in arguments:
-            session.server.sentinel.start()
-        replies = []
-        for channel in arguments:
-            count += channel not in subscribed
-            subscribed.add(channel)
-            replies.append(encode_push([name.encode(), channel, count], session.protocol))
-        return EncodedReply(b"".join(replies))
-
-    return handler
+def _for_shard(arguments: Arguments) -> Arguments:
+    return [arguments[0] + SHARD_SUFFIX, arguments[1]]
 
 
-def _unsubscribe(name: str, *, are_patterns: bool) -> SessionHandler:
-    def handler(session: RedisSession, arguments: Arguments) -> Reply:
-        subscriber = session.subscriber
-        subscribed = [*(subscriber.patterns if are_patterns else subscriber.channels)]
-        replies = []
-        names: list[bytes | None] = [*(arguments or subscribed)] or [None]
-        for channel in names:
-            if channel is not None:
-                subscriber.unsubscribe(channel, is_pattern=are_patterns)
-            replies.append(encode_push([name.encode(), channel, subscriber.count], session.protocol))
+def _suffix(kind: str) -> bytes:
+    return SHARD_SUFFIX if kind == _SHARD else b""
+
+
+def _subscriptions(subscriber: Subscriber, kind: str) -> dict[bytes, object]:
+    return subscriber.patterns if kind == _PATTERN else subscriber.channels  # type: ignore[return-value]
+
+
+def _count(subscriber: Subscriber, kind: str) -> int:
+    """Return the number in a confirmation. Shard channels are counted separately."""
+    return subscriber.shard_count if kind == _SHARD else subscriber.count - subscriber.shard_count
+
+
+async def _subscribe(kind: str, _: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    subscriber, names = session.subscriber, [argument + _suffix(kind) for argument in arguments]
+    if subscriber.count + len(names) > _CHANNELS_MAX:
+        raise LimitExceeded(f"ERR a connection can subscribe to at most {_CHANNELS_MAX} channels and patterns")
+    if kind != _PATTERN and max(map(len, arguments)) > limits.KEY_BYTES_MAX:
+        raise LimitExceeded(f"ERR the name of a channel exceeds the limit of {limits.KEY_BYTES_MAX} bytes")
+    count, new = _count(subscriber, kind), {name for name in names if name not in _subscriptions(subscriber, kind)}
+    session.after_reply = subscriber.hold_messages()  # They must not overtake the confirmations.
+    try:
+        await subscriber.subscribe(names, session.database, are_patterns=kind == _PATTERN)
+        if not SENTINEL_CHANNELS.issuperset(names):
+            is_listener = any(name.startswith(NOTIFICATION_PREFIX) for name in names)
+            await session.server.subscriber_counts.announce(is_listener=is_listener)
+    except Rejected:
+        for name in new:
+            subscriber.unsubscribe(name, is_pattern=kind == _PATTERN)
         if not subscriber.count:
             subscriber.unsubscribe_all()
-        return EncodedReply(b"".join(replies))
+        raise
+    if SWITCH_MASTER in names:
+        session.server.sentinel.start()
+    replies = []
+    for name, argument in zip(names, arguments, strict=True):
+        count += name in new
+        new.discard(name)
+        replies.append(encode_push([f"{kind}subscribe".encode(), argument, count], session.protocol))
+    return EncodedReply(b"".join(replies))
 
-    return handler
+
+def _unsubscribe(kind: str, session: RedisSession, arguments: Arguments) -> Reply:
+    subscriber, replies = session.subscriber, []
+    names: list[bytes | None] = [*(arguments or _of_kind(kind, [*_subscriptions(subscriber, kind)]))] or [None]
+    for name in names:
+        if name is not None:
+            subscriber.unsubscribe(name + _suffix(kind), is_pattern=kind == _PATTERN)
+        replies.append(encode_push([f"{kind}unsubscribe".encode(), name, _count(subscriber, kind)], session.protocol))
+    if not subscriber.count:
+        subscriber.unsubscribe_all()
+    return EncodedReply(b"".join(replies))
+
+
+async def _unsubscribe_everywhere(kind: str, _: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    """Unsubscribe, and reply once no node counts the subscriptions. That cannot be ensured without a quorum."""
+    is_counted = not SENTINEL_CHANNELS.issuperset(session.subscriber.channels)
+    reply = _unsubscribe(kind, session, arguments)
+    if is_counted:
+        await session.server.subscriber_counts.flush()
+    return reply
+
+
+def _of_kind(kind: str, names: list[bytes]) -> list[bytes]:
+    """Return the names of this kind, as clients know them."""
+    if kind == _PATTERN:
+        return names
+    return [name.removesuffix(SHARD_SUFFIX) for name in names if name.endswith(SHARD_SUFFIX) == (kind == _SHARD)]
 
 
 def _may_subscribe(session: RedisSession, channel: bytes) -> bool:
@@ -85,45 +128,55 @@ def _may_subscribe(session: RedisSession, channel: bytes) -> bool:
         return False
 
 
-def _channels(session: RedisSession, arguments: Arguments) -> Reply:
-    pattern = GlobPattern(arguments[0] if arguments else b"*")
-    channels = session.server.broker.channels()
-    return [channel for channel in channels if pattern.matches(channel) and _may_subscribe(session, channel)]
+async def _channels(kind: str, _: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    if len(arguments) > 1:
+        raise wrong_arity("pubsub|shardchannels" if kind == _SHARD else "pubsub|channels")
+    pattern = ScanPattern(arguments[0] if arguments else b"*")
+    channels = await select_keys(pattern, _of_kind(kind, [*session.server.broker.channels()]))
+    return [channel for channel in channels if _may_subscribe(session, channel)]
 
 
-def _numsub_reply(session: RedisSession, arguments: Arguments, channels: Counter[bytes]) -> Reply:
-    counts = [channels[channel] if _may_subscribe(session, channel) else 0 for channel in arguments]
+async def _numsub(kind: str, _: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    found = await session.server.subscriber_counts.count([name + _suffix(kind) for name in arguments])
+    counts = [found[name + _suffix(kind)] if _may_subscribe(session, name) else 0 for name in arguments]
     return [part for pair in zip(arguments, counts, strict=True) for part in pair]
 
 
-async def _pubsub(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    if arguments[0].upper() == b"NUMSUB":
-        return _numsub_reply(session, arguments[1:], await session.server.subscriber_counts.count(arguments[1:]))
-    return _PUBSUB(session, arguments)
+async def _numpat(_: Node, session: RedisSession, __: Arguments) -> Reply:
+    return len(session.server.broker.patterns())
 
 
 _PUBSUB = Subcommands(
     "pubsub",
     {
-        "CHANNELS [pattern]": _channels,
-        "NUMSUB [channel+]": lambda session, names: _numsub_reply(session, names, session.server.broker.channels()),
-        "NUMPAT": lambda session, _: len(session.server.broker.patterns()),
+        "CHANNELS [pattern]": partial(_channels, _CHANNEL),
+        "SHARDCHANNELS [pattern]": partial(_channels, _SHARD),
+        "NUMSUB [channel+]": partial(_numsub, _CHANNEL),
+        "SHARDNUMSUB [shardchannel+]": partial(_numsub, _SHARD),
+        "NUMPAT": _numpat,
     },
 )
+
+
+def _subscription_commands(kind: str, argument: str, what: str) -> tuple[NodeCommand, NodeCommand]:
+    usage, summary = f"{kind}unsubscribe [{argument}+]", f"Unsubscribe from {what}"
+    at_once = SessionCommand(usage, summary, partial(_unsubscribe, kind), group="pubsub")
+    return (
+        NodeCommand(f"{kind}subscribe {argument}+", f"Subscribe to {what}", partial(_subscribe, kind), group="pubsub"),
+        NodeCommand.with_variant(partial(_unsubscribe_everywhere, kind), in_transaction=at_once),
+    )
 
 
 COMMANDS = (
     NodeCommand.with_variant(_publish,
         in_transaction=KeyCommand("publish channel message", "Send a message to a channel's subscribers",
             _publish_in_transaction, group="pubsub", writes=True)),
-    NodeCommand("subscribe channel+", "Subscribe to channels",
-        _subscribe("subscribe", are_patterns=False), group="pubsub"),
-    NodeCommand("psubscribe pattern+", "Subscribe to channels that match patterns",
-        _subscribe("psubscribe", are_patterns=True), group="pubsub"),
-    NodeCommand.with_variant(_pubsub,
-        in_transaction=SessionCommand("pubsub", "Inspect channels", _PUBSUB, group="pubsub", subcommands=_PUBSUB)),
-    SessionCommand("unsubscribe [channel+]", "Cancel subscriptions",
-        _unsubscribe("unsubscribe", are_patterns=False), group="pubsub", runs_alone=True),
-    SessionCommand("punsubscribe [pattern+]", "Cancel subscriptions",
-        _unsubscribe("punsubscribe", are_patterns=True), group="pubsub", runs_alone=True),
+    NodeCommand.with_variant(lambda node, session, arguments: _publish(node, session, _for_shard(arguments)),
+        in_transaction=KeyCommand("spublish shardchannel message", "Send a message to a shard channel's subscribers",
+            lambda buffer, arguments: buffer.publish(*_for_shard(arguments)), group="pubsub", writes=True)),
+    *_subscription_commands(_CHANNEL, "channel", "channels"),
+    *_subscription_commands(_PATTERN, "pattern", "channels that match patterns"),
+    *_subscription_commands(_SHARD, "shardchannel", "shard channels"),
+    NodeCommand("pubsub", "Inspect channels", _PUBSUB, group="pubsub", subcommands=_PUBSUB,
+        runs_before_transaction=True),
 )  # fmt: skip

@@ -7,10 +7,12 @@ lost messages.
 
 Messages keep their order within a transaction, and retention rules do not keep them. A watch on a prefix such as
 `\\x00message\\x00` reports each message as a key that is set and then deleted. PUBSUB lists only the channels that the
-caller's token may read.
+caller's token may read. A shard channel is an ordinary channel whose name ends with SHARD_SUFFIX, and that no pattern
+matches.
 
 Notifications are published on the `__keyspace@N__` and `__keyevent@N__` channels of each database that has the key. A
 pattern that matches several of them gets each notification once: in the key's own database, or else the selected one.
+A change is reported as `set` or `del`, unless its revision has a record of other events for the key (events.py).
 """
 
 from __future__ import annotations
@@ -18,22 +20,28 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.api.resp.databases import PREFIXES, SHARED_DATABASES, database_of
+from vaultdb.api.resp.datatypes.scanning import ScanPattern
 from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
 from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, parse_record
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
+from vaultdb.kv.pages import MARKER
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
 from vaultdb.runtime import loop_slices
 
+SHARD_SUFFIX = b"\x00shard\x00"
+_JOB = "pub/sub delivery"
 _SET, _DELETED, _EXPIRED = b"set", b"del", b"expired"
 _RETRY_S = 0.2
 _CACHED_CHANNELS_MAX = 10_000
+_KNOWN_COLLECTIONS_MAX = 100_000
 _NEVER = 1 << 63
 """A revision that is never reached. Subscriptions to Sentinel channels start at it, so that they never receive a
 message that was published through the replicated store.
@@ -51,6 +59,9 @@ class Subscriber:
         """
         self.channels: dict[bytes, int] = {}
         self.patterns: dict[bytes, tuple[GlobPattern, int]] = {}
+        self.count = 0
+        """The number of all subscriptions. `shard_count` of them are to shard channels."""
+        self.shard_count = 0
         self._database = 0
         """The database that was selected at the latest subscription."""
         self.is_closed = False
@@ -62,29 +73,57 @@ class Subscriber:
         self._principals: set[Principal] = set()
         """The principals that have subscribed. There can be several, because a connection can log in again."""
 
-    @property
-    def count(self) -> int:
-        return len(self.channels) + len(self.patterns)
-
     async def subscribe(self, names: list[bytes], database: int, *, are_patterns: bool) -> None:
-        """Subscribe to channels or patterns. Everything published after this returns is delivered. Raises Rejected."""
-        if self.login is not None:
-            for name in names:
+        """Subscribe to channels or patterns. Everything published after this returns is delivered. Raises Rejected or
+        LimitExceeded.
+        """
+        patterns = {}
+        for position, name in enumerate(names):
+            if are_patterns:
+                if position:
+                    await loop_slices.checkpoint(_JOB)
+                patterns[name] = ScanPattern(name)
+            if self.login is not None:
                 self._principals.add(self.login.check_channel(name, is_pattern=are_patterns))
         revision = _NEVER if SENTINEL_CHANNELS.issuperset(names) else await self.broker.add_subscriber(self)
         self._database = database
-        for name in names:
+        for name in () if self.is_closed else names:
             after_revision = _NEVER if name in SENTINEL_CHANNELS else revision
-            if are_patterns:
-                self.patterns.setdefault(name, (GlobPattern(name), after_revision))
-            else:
-                self.channels.setdefault(name, after_revision)
+            if are_patterns and name not in self.patterns:
+                self.patterns[name] = patterns[name], after_revision
+                self._count(name, patterns[name], 1)
+            elif not are_patterns and name not in self.channels:
+                self.channels[name] = after_revision
+                self._count(name, None, 1)
         self.broker.subscriptions_changed()
 
     def unsubscribe(self, name: bytes, *, is_pattern: bool) -> None:
         """Remove a subscription, if it exists."""
-        (self.patterns if is_pattern else self.channels).pop(name, None)
+        if is_pattern and name in self.patterns:
+            self._count(name, self.patterns.pop(name)[0], -1)
+        elif not is_pattern and self.channels.pop(name, None) is not None:
+            self._count(name, None, -1)
         self.broker.subscriptions_changed()
+
+    def _count(self, name: bytes, pattern: GlobPattern | None, change: int) -> None:
+        self.count += change
+        if (name if pattern is None else pattern.prefix).startswith(NOTIFICATION_PREFIX):
+            self.broker.listeners += change
+        if pattern is None and name not in SENTINEL_CHANNELS:
+            self.shard_count += change * name.endswith(SHARD_SUFFIX)
+            self.broker.count_changes[name] += change
+
+    def hold_messages(self) -> Callable[[], None]:
+        """Keep messages back until the returned function is called."""
+        push, held = self.push, list[list[bytes]]()
+        self.push = held.append
+
+        def release() -> None:
+            self.push = push
+            for message in held:
+                push(message)
+
+        return release
 
     def close(self) -> None:
         """Remove all subscriptions for good, because the connection has closed."""
@@ -93,8 +132,11 @@ class Subscriber:
 
     def unsubscribe_all(self) -> None:
         """Remove all subscriptions to channels and patterns. Idempotent."""
-        self.channels.clear()
-        self.patterns.clear()
+        while self.channels:
+            self._count(self.channels.popitem()[0], None, -1)
+        while self.patterns:
+            name, (pattern, _) = self.patterns.popitem()
+            self._count(name, pattern, -1)
         self._principals.clear()
         self.broker.remove_subscriber(self)
 
@@ -113,6 +155,9 @@ class Subscriber:
     def matches(self, channel: bytes) -> list[_Match]:
         """Return one match for each subscription, by name or by pattern, that covers the channel."""
         after_revision = self.channels.get(channel)
+        if channel.endswith(SHARD_SUFFIX):
+            header = [b"smessage", channel.removesuffix(SHARD_SUFFIX)]
+            return [] if after_revision is None else [_Match(self, after_revision, header)]
         found = [] if after_revision is None else [_Match(self, after_revision, [b"message", channel])]
         for name, (pattern, after_revision) in self.patterns.items():
             is_eligible = not channel.startswith(NOTIFICATION_PREFIX) or pattern.prefix.startswith(NOTIFICATION_PREFIX)
@@ -166,10 +211,16 @@ class PubSubBroker:
         """A cache of the matches for each channel. It is cleared when subscriptions change."""
         self._notification_subscribers: list[Subscriber] | None = None
         """A cache of the subscribers to keyspace notifications, or None if it must be rebuilt."""
-        self.pending_subscriptions: set[asyncio.Future[int]] = set()
+        self.pending_subscriptions: set[asyncio.Future[Any]] = set()
         """The subscriptions that are still waiting to learn the revision at which they start. Later writes from this
         node's Redis clients wait for them, so that the new subscribers see those writes.
         """
+        self.listeners = 0
+        """The number of subscriptions to keyspace notifications."""
+        self.count_changes: Counter[bytes] = Counter()
+        """The changes in each channel's number of subscribers that `on_change` has not taken yet."""
+        self._collections: dict[int, None] = {}
+        """The hashes of the keys that are known to be collections. The history does not give a deleted key's type."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when subscriptions have changed."""
 
@@ -211,6 +262,8 @@ class PubSubBroker:
         """Clear the cached matches and call `on_change`."""
         self._matches.clear()
         self._notification_subscribers = None
+        if not self.listeners:
+            self._collections.clear()
         self.on_change()
 
     def channels(self) -> Counter[bytes]:
@@ -248,25 +301,47 @@ class PubSubBroker:
 
     async def _deliver(self, events: list[ChangeEvent]) -> None:
         for revision, _, flat, by in events:
+            recorded: set[bytes] = set()
             for key, value in zip(flat[::2], flat[1::2], strict=True):
                 assert key is not None
-                await loop_slices.checkpoint("pub/sub delivery")
-                self._publish(revision, key, value, has_expired=by in (TTL_EXPIRED, LEASE_ENDED))
+                await loop_slices.checkpoint(_JOB)
+                if not key.startswith(MESSAGE_PREFIX):
+                    if self.listeners:
+                        names = self._plain_events(key, value, has_expired=by in (TTL_EXPIRED, LEASE_ENDED))
+                        for name in () if key in recorded else names:
+                            self._notify(revision, key, name)
+                elif value is None:
+                    continue
+                elif not key.endswith(RECORD_SUFFIX):
+                    _push(self.matches(channel_of(key)), revision, value)
+                elif self.listeners:
+                    keys, named = parse_record(key, value)
+                    recorded.update(keys)
+                    for event in named:
+                        await loop_slices.checkpoint(_JOB)
+                        self._notify(revision, *event)
             self._position = revision
 
-    def _publish(self, revision: int, key: bytes, value: bytes | None, *, has_expired: bool) -> None:
-        if key.startswith(MESSAGE_PREFIX):
-            if value is not None:
-                _push(self.matches(channel_of(key)), revision, value)
-            return
+    def _plain_events(self, key: bytes, value: bytes | None, *, has_expired: bool) -> tuple[bytes, ...]:
+        """Return the events that follow from a change alone, and remember whether the key is now a collection."""
+        collections = self._collections
+        was_collection = hash(key) in collections
+        collections.pop(hash(key), None)
+        if value is None:
+            return (_DELETED,) if not has_expired else (_EXPIRED,) if was_collection else (_DELETED, _EXPIRED)
+        if value.startswith(MARKER):
+            if len(collections) >= _KNOWN_COLLECTIONS_MAX:
+                self._collections = collections = dict.fromkeys([*collections][_KNOWN_COLLECTIONS_MAX // 2 :])
+            collections[hash(key)] = None
+        return (_SET,)
+
+    def _notify(self, revision: int, key: bytes, event: bytes) -> None:
         if self._notification_subscribers is None:
             self._notification_subscribers = [
                 subscriber for subscriber in self._subscribers if subscriber.wants_notifications
             ]
-        names = [_DELETED if value is None else _SET, *([_EXPIRED] if has_expired else [])]
         for subscriber in self._notification_subscribers:
-            for name in names:
-                subscriber.notify(revision, key, name)
+            subscriber.notify(revision, key, event)
 
 
 def _push(matched: list[_Match], revision: int, message: bytes) -> None:

@@ -2,7 +2,7 @@
 
 Each node stores the counts of its own subscribers in the replicated state, under keys that no client can name. The
 channels are hashed into groups with one key each, so that a change rewrites few counts. The keys expire if their node
-dies.
+dies. SUBSCRIBE and UNSUBSCRIBE reply only once the counts are stored, and NUMSUB reads only those, so it is linearizable.
 """
 
 from __future__ import annotations
@@ -14,102 +14,131 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from vaultdb import limits
+from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.results import WriteResult
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.api.resp.pubsub.notifier import LISTENERS_KEY, Notifier
+from vaultdb.errors import Rejected, Unavailable, VaultError
 from vaultdb.kv import commands
-from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.wire.codec import pack, unpack
 
 _KEY = limits.KEYS_END + b"subscribers:"
 _GROUPS = 64
-_DEBOUNCE_S = 0.05
-"""Subscription changes within this time are written together."""
+_LISTENERS = -1
+"""Stands for LISTENERS_KEY among the groups."""
 _TTL_MS = 60_000
-_RENEWAL_MS = 20_000
+_RENEWAL_S = 20
 _RETRY_S = 1.0
+_ANNOUNCEMENT_S = 0.3
+"""The time within which every node notices LISTENERS_KEY. It exceeds the longest interval between two sweeps."""
 
 
 class SubscriberCounts:
-    """Publishes this node's subscriber counts to the cluster, in a task that runs while there are subscribers, and
-    reads those of the other nodes.
+    """Stores this node's subscriber counts in the cluster, in a task that runs while there are subscribers, and reads
+    those of all nodes.
     """
 
-    def __init__(self, node: Node, name: str, broker: PubSubBroker) -> None:
+    def __init__(self, node: Node, name: str, broker: PubSubBroker, notifier: Notifier) -> None:
         """`node` must not be restricted by a token. `name` is the name of this node."""
         self._node = node
         self._name = name.encode()
         self._broker = broker
+        self._notifier = notifier
+        self._groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
+        self._unstored: set[int] = set()
+        self._announced_s: float | None = None
+        """The time by which all nodes know that this one has listeners, or None if it has not told them."""
+        self._waiters: list[asyncio.Future[VaultError | None]] = []
         self._change = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         broker.on_change = self._on_change
 
     async def count(self, channels: Iterable[bytes]) -> Counter[bytes]:
-        """Return the subscriber counts summed over all nodes. Those of other nodes may be slightly stale. Raises
-        Rejected.
-        """
-        found = self._broker.channels()
+        """Return the subscriber counts summed over all nodes. Raises Rejected."""
+        await self._broker.wait_for_subscriptions()
+        await self.flush()  # A client that has closed a subscriber's connection expects to see that.
+        found: Counter[bytes] = Counter()
         for group in {_group_of(channel) for channel in channels}:
             async for rows in self._node.scans.rows(ScanSpec(Range.of_prefix(_key(group, b"")))):
-                for key, value, _ in rows:
-                    if value is not None and key != _key(group, self._name):
+                for _, value, _ in rows:
+                    if value is not None:
                         found.update(unpack(value))
         return found
+
+    async def flush(self) -> VaultError | None:
+        """Wait until the current counts are stored. Return the error if that has failed; it is then retried later."""
+        if self._task is None:
+            return None
+        self._waiters.append(waiter := asyncio.get_running_loop().create_future())
+        self._change.set()
+        return await waiter
+
+    async def announce(self, *, is_listener: bool) -> None:
+        """Wait until all nodes count a new subscriber and, if it `is_listener`, send it events. Raises Rejected."""
+        if (error := await self.flush()) is not None:
+            raise error if isinstance(error, Rejected) else Unavailable(f"the subscription was not stored: {error}")
+        if is_listener and self._announced_s is not None:
+            await asyncio.sleep(self._announced_s - asyncio.get_running_loop().time())
 
     def close(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
     def _on_change(self) -> None:
-        self._change.set()
-        if self._task is None and self._broker.channels():
-            self._task = asyncio.ensure_future(self._publish_counts())
+        while self._broker.count_changes:
+            channel, change = self._broker.count_changes.popitem()
+            group = _group_of(channel)
+            if count := self._groups[group].pop(channel, 0) + change:
+                self._groups[group][channel] = count
+            self._unstored.add(group)
+        if not self._broker.listeners:
+            self._announced_s = None
+        elif self._announced_s is None:
+            self._notifier.turn_on()
+            self._unstored.add(_LISTENERS)
+        if self._unstored:
+            self._change.set()
+            self._task = self._task or critical_task(self._store())
 
-    async def _publish_counts(self) -> None:
+    async def _store(self) -> None:
         """Keep the stored counts up to date and renew their ttl, until this node has no subscribers."""
-        published: dict[int, bytes] = {}
-        renewal_ns = monotonic_ns() + _RENEWAL_MS * NS_PER_MS
-        while published or self._change.is_set():
-            await asyncio.sleep(_DEBOUNCE_S)
+        loop = asyncio.get_running_loop()
+        renewal_s = loop.time() + _RENEWAL_S
+        while True:
             self._change.clear()
-            if monotonic_ns() >= renewal_ns:
-                published, renewal_ns = {}, monotonic_ns() + _RENEWAL_MS * NS_PER_MS
-            current = self._local_counts()
-            changed = [
-                group for group in current.keys() | published.keys() if current.get(group) != published.get(group)
-            ]
-            written = [self._command(group, current.get(group)) for group in changed]
-            outcomes = await write_all(self._node, written) if written else []
-            done = [group for group, outcome in zip(changed, outcomes, strict=True) if isinstance(outcome, WriteResult)]
-            for group in done:
-                published[group] = current.get(group, b"")
-            published = {group: counts for group, counts in published.items() if counts}
-            if len(done) < len(changed):
-                self._change.set()
-                await asyncio.sleep(_RETRY_S)
-            elif published:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_RENEWAL_MS / 1_000):
-                        await self._change.wait()
+            if loop.time() >= renewal_s:
+                renewal_s = loop.time() + _RENEWAL_S
+                self._unstored.update(self._in_use())
+            groups, waiters, self._unstored, self._waiters = [*self._unstored], self._waiters, set(), []
+            outcomes = await write_all(self._node, [*map(self._command, groups)]) if groups else []
+            error = next((outcome for outcome in outcomes if isinstance(outcome, VaultError)), None)
+            if error is not None:
+                self._unstored.update(groups)
+            elif _LISTENERS in groups and self._announced_s is None and self._broker.listeners:
+                self._announced_s = loop.time() + _ANNOUNCEMENT_S
+            for waiter in waiters:
+                if not waiter.done():
+                    waiter.set_result(error)
+            if not (self._unstored or self._waiters or self._in_use()):
+                break
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(renewal_s - loop.time() if error is None else _RETRY_S):
+                    await self._change.wait()
         self._task = None
 
-    def _local_counts(self) -> dict[int, bytes]:
-        """Return this node's subscriber counts, encoded as msgpack, for each of the groups into which channel names are
-        hashed.
-        """
-        groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
-        for channel, count in sorted(self._broker.channels().items()):
-            groups[_group_of(channel)][channel] = count
-        return {group: pack(counts) for group, counts in groups.items()}
+    def _in_use(self) -> list[int]:
+        return [group for group, counts in self._groups.items() if counts] + [_LISTENERS] * bool(self._broker.listeners)
 
-    def _command(self, group: int, counts: bytes | None) -> commands.Command:
-        """Return the command that stores the subscriber counts for one group of channels, or deletes them if `counts`
-        is None. The command is built by hand, because the functions of `commands` refuse internal keys.
+    def _command(self, group: int) -> commands.Command:
+        """Return the command that stores the counts of one group of channels. It is built by hand, because the
+        functions of `commands` refuse internal keys. All nodes share LISTENERS_KEY, so it is never deleted.
         """
-        key = _key(group, self._name)
-        return (commands.DELETE, [key]) if counts is None else (commands.PUT, [key, counts], _TTL_MS, 0)
+        if group == _LISTENERS:
+            return commands.PUT, [LISTENERS_KEY, b""], _TTL_MS, 0
+        key, counts = _key(group, self._name), self._groups[group]
+        return (commands.PUT, [key, pack(counts)], _TTL_MS, 0) if counts else (commands.DELETE, [key])
 
 
 def _group_of(channel: bytes) -> int:

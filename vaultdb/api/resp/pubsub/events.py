@@ -1,0 +1,207 @@
+"""Derives the events of keyspace notifications from the changes that commands make. This module does no I/O.
+
+The history shows only that a key was set or deleted. While anybody listens, a transaction therefore also publishes a
+*record* of its events, as a message in its commit. The record replaces what the broker would report for its keys.
+
+Each record has a *scope*, a key prefix that the client may write, and is valid only for keys with that prefix. The scope
+is also the beginning of its channel, so no token can forge the events of other keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.plans import CommandPlan
+from vaultdb.api.resp.replies import Reply
+from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
+from vaultdb.api.resp.txn.staging import checked_commit
+from vaultdb.btree.collection import Collection
+from vaultdb.errors import TooLarge
+from vaultdb.kv import commands
+from vaultdb.kv.store import COLLECTION_FIELDS
+from vaultdb.wire.codec import pack, unpack
+
+Event = tuple[bytes, str]
+"""A key, and the name of what happened to it."""
+
+RECORD_SUFFIX = b"\x00events\x00"
+_SCOPE_BYTES_MAX = limits.KEY_BYTES_MAX - len(limits.MESSAGE_PREFIX + RECORD_SUFFIX)
+_NAMES = {
+    command: event
+    for event, names in {
+        "set": "setnx setex psetex getset mset msetnx bitop", "incrby": "incr decr decrby", "setbit": "bitfield",
+        "del": "unlink getdel", "expire": "pexpire expireat pexpireat getex persist", "copy_to": "copy",
+        "rename": "renamenx", "restore": "vault.import", "hset": "hmset hsetnx", "lpush": "lpushx", "rpush": "rpushx",
+        "lpop": "blpop", "rpop": "brpop", "lmpop": "blmpop", "lmove": "blmove", "rpoplpush": "brpoplpush",
+        "zincr": "zincrby", "zpopmin": "bzpopmin", "zpopmax": "bzpopmax", "zmpop": "bzmpop",
+        "xclaim": "xautoclaim xreadgroup xack",
+    }.items()
+    for command in names.split()
+}  # fmt: skip
+"""The event of each command, or a command with the same events. Any other command sends its own name."""
+_POPS = {b"LEFT": "lpop", b"RIGHT": "rpop", b"MIN": "zpopmin", b"MAX": "zpopmax"}
+_PUSHES = {b"LEFT": "lpush", b"RIGHT": "rpush"}
+_ENTRIES, _CONSUMERS = 0, 2
+"""Two of the trees of a stream."""
+
+
+class NotifyingBuffer(TxnBuffer):
+    """A buffer that collects the events of its commands, and adds their records to its commit."""
+
+    def __init__(self, scopes: Sequence[bytes], *arguments: Any) -> None:
+        """`scopes` are the key prefixes that the client may write. The other arguments are those of TxnBuffer."""
+        super().__init__(*arguments)
+        self._scopes = [scope for scope in scopes if len(scope) <= _SCOPE_BYTES_MAX]
+        self._events: list[Event] = []
+        self._touched: dict[bytes, Collection | None] | None = None
+        """The keys that the running command has changed, each with the collection that it had before."""
+
+    @property
+    def is_observing(self) -> bool:
+        return self._touched is not None
+
+    def observe(self, name: str, arguments: Arguments, keys: Sequence[bytes], execute: Callable[[], Reply]) -> Reply:
+        """Execute a command, and collect its events. `keys` include the prefix of their database."""
+        self._touched = touched = {}
+        try:
+            reply = execute()
+        finally:
+            self._touched = None
+        if name == "ltrim" and self.peek(keys[0]) is not None:  # Redis reports it even if it removes nothing.
+            touched[keys[0]] = None
+        if touched:
+            self._events += self._events_of(_NAMES.get(name, name), arguments, keys, touched)
+        return reply
+
+    def execute_plan(self, plan: CommandPlan) -> Reply:
+        """Outside of `observe`, this executes the plain SETs of a script."""
+        execute = partial(super().execute_plan, plan)
+        return execute() if self.is_observing else self.observe("set", [], (), execute)
+
+    def _record_change(self, key: bytes, item: BufferedValue | None) -> None:
+        self._touch(key)
+        super()._record_change(key, item)
+
+    def expire(self, key: bytes, item: BufferedValue, ttl_ms: int) -> None:
+        self._touch(key)
+        super().expire(key, item, ttl_ms)
+
+    def _touch(self, key: bytes) -> None:
+        if self._touched is not None and not key.startswith(limits.MESSAGE_PREFIX):
+            self._touched.setdefault(key, self._collections.get(key))
+
+    def _events_of(
+        self, name: str, arguments: Arguments, keys: Sequence[bytes], touched: dict[bytes, Collection | None]
+    ) -> list[Event]:
+        match name:
+            case "rename":
+                return [(keys[0], "rename_from"), (keys[1], "rename_to")]
+            case "lmove" | "rpoplpush":
+                source, target = map(bytes.upper, arguments[2:4]) if name == "lmove" else (b"RIGHT", b"LEFT")
+                return [(keys[1], _PUSHES[target]), *self._with_deletion(keys[0], _POPS[source])]
+            case "smove":
+                return self._with_deletion(keys[0], "srem") + [(keys[1], "sadd")] * (keys[1] in touched)
+            case "lmpop" | "zmpop":
+                name = next(_POPS[word] for word in map(bytes.upper, reversed(arguments)) if word in _POPS)
+            case "zadd" if b"INCR" in map(bytes.upper, takewhile(_is_zadd_option, arguments[1:])):
+                name = "zincr"
+            case "xgroup":
+                name = f"xgroup-{arguments[0].lower().decode()}"
+        return [event for key, before in touched.items() for event in self._events_at(key, name, arguments, before)]
+
+    def _events_at(self, key: bytes, name: str, arguments: Arguments, before: Collection | None) -> list[Event]:
+        item = self.peek(key)
+        if item is None and (name in ("set", "del", "expire", "restore") or name.endswith("store")):
+            return [(key, "del")]
+        if item is not None and name == "set" and item.ttl_ms and b"KEEPTTL" not in map(bytes.upper, arguments[2:]):
+            return [(key, "set"), (key, "expire")]
+        if item is not None and name == "expire" and not item.ttl_ms:
+            return [(key, "persist")]
+        if name == "xadd" and not self._has_grown(key, before, _ENTRIES):
+            return [(key, "xadd"), (key, "xtrim")]
+        if name == "xclaim":
+            return [(key, "xgroup-createconsumer")] * self._has_grown(key, before, _CONSUMERS)
+        return self._with_deletion(key, name)
+
+    def _with_deletion(self, key: bytes, name: str) -> list[Event]:
+        return [(key, name), (key, "del")] if self.peek(key) is None else [(key, name)]
+
+    def _has_grown(self, key: bytes, before: Collection | None, tree: int) -> bool:
+        return len(self._collections[key].trees[tree]) > (0 if before is None else len(before.trees[tree]))
+
+    def _plain_events(self) -> list[Event]:
+        """Return `set` or `del` for each changed key that is not a collection, unless a command has sent just that."""
+        latest = {key: name for key, name in self._events if name in ("set", "del")}
+        events = []
+        for key, item in self._changes.items():
+            if item is None:
+                found = self._found.get(key, ())
+                name = "del" if found is not None and len(found) != COLLECTION_FIELDS else None
+            else:
+                name = None if key in self._renewed or key in self._collections else "set"
+            if name is not None and name != latest.get(key) and not key.startswith(limits.MESSAGE_PREFIX):
+                events.append((key, name))
+        return events
+
+    def commit_command(self) -> commands.Txn | None:
+        """Return the commit, which begins with the records. They are left out if they are too large."""
+        command = super().commit_command()
+        events = self._events + self._plain_events()
+        by_scope: dict[bytes, list[bytes]] = {}
+        for key in dict.fromkeys([*self._changes, *[key for key, _ in events]]):
+            scope = next(filter(key.startswith, self._scopes), None)
+            if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
+                by_scope.setdefault(scope, []).append(key)
+        with suppress(TooLarge):
+            if records := [record_operation(scope, keys, events) for scope, keys in by_scope.items()]:
+                operations = [*records, *(command.then if command else ())]
+                return checked_commit(self.compares(), operations, self.read_bytes(), self._commands_version)
+        return command
+
+
+def buffer_class(scopes: Sequence[bytes]) -> Callable[..., TxnBuffer]:
+    """Return the constructor of a buffer that publishes the events of the keys with these prefixes."""
+    return partial(NotifyingBuffer, scopes) if scopes else TxnBuffer
+
+
+def _is_zadd_option(word: bytes) -> bool:
+    return word.upper() in (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
+
+
+def plan_events(command: commands.Command) -> list[Event]:
+    """Return the events of an executed state-machine command that its history does not show."""
+    match command:
+        case [commands.INCREMENT, key, *_]:
+            return [(key, "incrby")]
+        case [commands.PUT, list() as flat, ttl_ms, _] if ttl_ms:
+            return [(key, "expire") for key in flat[::2]]
+        case [commands.PUT, key, _, ttl_ms, _] if ttl_ms:
+            return [(key, "expire")]
+        case [commands.TXN, _, operations, _]:
+            return [event for operation in operations for event in plan_events(operation)]
+    return []
+
+
+def record_operation(scope: bytes, keys: Sequence[bytes], events: Iterable[Event]) -> commands.Op:
+    """Return the operation that publishes the events of `keys`. Raises TooLarge."""
+    if sum(map(len, keys)) > limits.VALUE_BYTES_MAX:
+        raise TooLarge("the keys do not fit into a record")
+    numbers = {key: number for number, key in enumerate(keys)}
+    record = pack([keys, [(numbers[key], name) for key, name in events if key in numbers]])
+    return commands.op_put(limits.MESSAGE_PREFIX + scope + RECORD_SUFFIX, record)
+
+
+def parse_record(message_key: bytes, record: bytes) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
+    """Return the keys of a record and their events. Clients can write the message too, so it may be invalid."""
+    scope = message_key[len(limits.MESSAGE_PREFIX) : -len(RECORD_SUFFIX)]
+    with suppress(Exception):
+        keys, events = unpack(record)
+        if all(key.startswith(scope) and len(key) <= limits.KEY_BYTES_MAX for key in keys):
+            return keys, [(keys[number], name.encode()) for number, name in events]
+    return [], []
