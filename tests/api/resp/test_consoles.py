@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -14,6 +13,8 @@ from tests.api.resp.test_pubsub import subscribed
 from tests.api.resp.wire import encoded, replies_of
 from tests.processes import PATIENCE_S
 from vaultdb.api.resp.commands import COMMANDS, server
+from vaultdb.errors import InsufficientStorage
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 
 def fields_of(info: bytes) -> dict[str, str]:
@@ -79,37 +80,88 @@ def test_pubsub_reports_the_subscriptions() -> None:
 
 
 def test_subscribers_of_all_nodes_are_counted() -> None:
+    """Promise: the counts are linearizable, so a subscription is confirmed only once they are stored."""
+
     async def run() -> None:
         node = LoopNode()
         here, there = connections_of(node), connections_of(node, name="node1")
         one, other, client = Client(node, here), Client(node, there), Client(node, there)
 
-        async def count(expected: int) -> None:
-            async with asyncio.timeout(PATIENCE_S):
-                while await client.ask(("PUBSUB", "NUMSUB", "news", "none")) != [[b"news", expected, b"none", 0]]:
-                    await asyncio.sleep(0.01)
+        async def count(subcommand: str = "NUMSUB") -> int:
+            ((_, found),) = await client.ask(("PUBSUB", subcommand, "news"))
+            return int(found)
 
-        await subscribed(one, "SUBSCRIBE", "news", "sport")
-        await count(1)
+        node.is_paused = True
+        assert await one.ask(("SUBSCRIBE", "news")) == []
+        assert await client.ask(("PUBLISH", "news", "early")) == []
+        node.is_paused = False
+        node.release()
+        await turns()
+        assert replies_of(one.client.received)[0] == [b"subscribe", b"news", 1]
+        assert await count() == 1
         await subscribed(other, "SUBSCRIBE", "news")
-        await count(2)
-        one.protocol.connection_lost(None)
-        await count(1)
+        await subscribed(other, "SSUBSCRIBE", "news")
+        assert (await count(), await count("SHARDNUMSUB")) == (2, 1)
+        assert (await client.ask(("MULTI",), ("PUBSUB", "NUMSUB", "news"), ("EXEC",)))[-1] == [[b"news", 2]]
+        node.is_paused = True
+        assert await one.ask(("UNSUBSCRIBE",)) == []
+        node.is_paused = False
+        node.release()
+        assert await count() == 1
         other.protocol.connection_lost(None)
-        await count(0)
+        assert (await count(), await count("SHARDNUMSUB")) == (0, 0)
+        node.refusal = InsufficientStorage("the disk is full")
+        assert await one.ask(("SUBSCRIBE", "news"), ("PING",)) == ["-OOM the disk is full", b"PONG"]
 
     scenario(run)
+
+
+def clients_of(reply: bytes) -> list[dict[str, str]]:
+    return [dict(part.split("=") for part in line.split(" ")) for line in reply.decode().splitlines()]
 
 
 def test_connections_are_listed() -> None:
     async def run() -> None:
         connections = connections_of(LoopNode())
-        client, other = Client(None, connections), Client(None, connections)
-        await other.ask(("CLIENT", "SETNAME", "worker"), ("SELECT", 2), ("MULTI",), ("GET", "a"))
-        lines = sorted((await client.ask(("CLIENT", "LIST")))[0].decode().splitlines())
-        assert [dict(part.split("=") for part in line.split(" "))["name"] for line in lines] == ["", "worker"]
-        assert " db=2 sub=0 psub=0 multi=1 user=default resp=2" in lines[1]
-        assert (await client.ask(("CLIENT", "INFO")))[0].decode() == f"{lines[0]}\n"
+        client, other, listener = (Client(None, connections) for _ in range(3))
+        await subscribed(listener, "SSUBSCRIBE", "news")
+        await other.ask(("CLIENT", "SETNAME", "worker"), ("CLIENT", "SETINFO", "lib-name", "lib"), ("SELECT", 2))
+        await other.ask(("CLIENT", "NO-TOUCH", "ON"), ("CLIENT", "NO-EVICT", "ON"), ("MULTI",))
+        await other.ask(("GET", "a"))
+        connections.sweep(monotonic_ns() - 100 * NS_PER_S)
+        mine, worker, subscriber = clients_of((await client.ask(("CLIENT", "LIST")))[0])
+        assert (mine["cmd"], mine["idle"], mine["flags"], mine["laddr"]) == ("client|list", "0", "N", ":13000")
+        expected = {"name": "worker", "db": "2", "multi": "1", "cmd": "get", "flags": "xeT", "lib-name": "lib"}
+        assert worker.items() >= expected.items()
+        assert int(worker["idle"]) >= 100
+        assert (subscriber["sub"], subscriber["ssub"], subscriber["flags"]) == ("0", "1", "P")
+        for words, ids in {"INFO": "1", "LIST ID 3 1 9": "13", "LIST TYPE pubsub": "3", "LIST TYPE master": ""}.items():
+            assert [one["id"] for one in clients_of((await client.ask(("CLIENT", *words.split())))[0])] == [*ids]
+        for words in ("LIST ID x", "LIST ID", "LIST TYPE x", "LIST x y", "SETINFO x y", "NO-TOUCH x"):
+            assert (await client.ask(("CLIENT", *words.split())))[0].startswith("-ERR")
+
+    scenario(run)
+
+
+def test_options_that_describe_the_server_take_effect() -> None:
+    async def run() -> None:
+        client = Client()
+        assert await client.ask(
+            ("COMMAND", "LIST", "FILTERBY", "PATTERN", "getr*"),
+            ("COMMAND", "LIST", "FILTERBY", "MODULE", "json"),
+            ("COMMAND", "LIST", "FILTERBY", "ACLCAT", "transaction"),
+            ("COMMAND", "LIST", "ALL"),
+            ("COMMAND", "GETKEYS", "EVALSHA", "x", 2, "a", "b", "c"),
+            ("WAITAOF", 1, 1, 0),
+            ("CONFIG", "RESETSTAT"),
+        ) == [
+            [b"getrange"], [], [b"multi", b"exec", b"discard", b"unwatch", b"watch"], "-ERR syntax error",
+            [b"a", b"b"], [1, 2], b"OK",
+        ]  # fmt: skip
+        everything, stats = await client.ask(("INFO",), ("INFO", "stats"))
+        assert (everything.count(b"uptime_in_seconds"), stats.count(b"uptime_in_seconds")) == (1, 1)
+        expected = {"total_connections_received": "0", "arch_bits": "64", "maxmemory_policy": "noeviction"}
+        assert fields_of(everything).items() >= expected.items()
 
     scenario(run)
 
@@ -137,14 +189,14 @@ def test_settings_can_be_set_to_their_current_values() -> None:
     async def run() -> None:
         client = Client()
         events = "notify-keyspace-events"
-        assert await client.ask(("CONFIG", "GET", events), ("CONFIG", "SET", events, "KEA", "timeout", 0)) == [
-            [events.encode(), b"g$xKE"],
+        assert await client.ask(("CONFIG", "GET", events), ("CONFIG", "SET", events, "Elhz", "timeout", 0)) == [
+            [events.encode(), b"AKE"],
             b"OK",
         ]
-        lists, append_only, unknown = await client.ask(
-            ("CONFIG", "SET", events, "El"), ("CONFIG", "SET", "appendonly", "no"), ("CONFIG", "SET", "none", 1)
+        misses, append_only, unknown = await client.ask(
+            ("CONFIG", "SET", events, "Em"), ("CONFIG", "SET", "appendonly", "no"), ("CONFIG", "SET", "none", 1)
         )
-        assert "it is always g$xKE here" in lists
+        assert "it is always AKE here" in misses
         assert "it is always yes here" in append_only
         assert unknown == "-ERR Unknown option or number of arguments for CONFIG SET - 'none'"
 

@@ -26,9 +26,9 @@ from vaultdb.errors import Forbidden
 
 
 @pytest.fixture(autouse=True)
-def _no_subscriber_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the subscriber counts from being written, which would add revisions in a test that runs slowly."""
-    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
+def _no_announcement(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A subscriber to notifications need not wait for other nodes."""
+    monkeypatch.setattr(subscriber_counts, "_ANNOUNCEMENT_S", 0)
 
 
 async def subscribed(client: Client, *request: str) -> None:
@@ -134,7 +134,7 @@ def test_messages_of_a_transaction_are_sent_with_it() -> None:
 
 
 def test_notifications_of_keys_that_expire() -> None:
-    """Renewing a ttl is not a change, and causes no notification."""
+    """A string that expires also gets `del`."""
 
     async def run() -> None:
         connections = connections_of(node := LoopNode())
@@ -148,6 +148,7 @@ def test_notifications_of_keys_that_expire() -> None:
         assert [reply[2:] for reply in replies_of(listener.client.received)] == [
             [b"__keyspace@0__:a", b"set"],
             [b"__keyevent@0__:set", b"a"],
+            *2 * [[b"__keyspace@0__:a", b"expire"], [b"__keyevent@0__:expire", b"a"]],
             [b"__keyspace@0__:a", b"del"],
             [b"__keyevent@0__:del", b"a"],
             [b"__keyspace@0__:a", b"expired"],

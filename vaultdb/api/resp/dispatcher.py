@@ -350,7 +350,7 @@ class CommandDispatcher:
             self.session.after_reply = None
             self._send_replies([reply], status)
             after_reply()
-            self._finish([])
+            self._resume()
         elif command.name == "exec":
             self._finish_transaction([reply])
         else:
@@ -380,7 +380,7 @@ class CommandDispatcher:
         status under which replies that are not errors are counted.
         """
         if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
-            self._log_slow(max([status, *map(status_of, replies)]))
+            self._log_slow(max(status, *map(status_of, replies)))
         self._send_replies(replies, status)
         self._first_request = _NO_REQUEST
         self._resume()

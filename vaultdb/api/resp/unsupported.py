@@ -1,5 +1,5 @@
-"""Explains and counts the requests that Redis would execute but VaultDB refuses, because it does not support them or has
-a lower limit. A program that ignores such an error loses data silently, and one that repeats the request is stuck.
+"""Explains and counts the requests that Redis would execute but VaultDB refuses, because it does not support them or
+has a lower limit. A program that ignores such an error loses data silently, and one that repeats the request is stuck.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ NEVER_IN_SCRIPTS = frozenset(
 
 
 def unknown_command(name: bytes, message: str) -> CommandError:
-    """Return the error for an unknown command or subcommand. `message` is the text of Redis, which clients recognize."""
+    """Return the error for an unknown command or subcommand. `message` is Redis' text, which clients recognize."""
     text = name[:80].upper().decode(errors="replace")
     reason = next((reason for pattern, reason in _EXPLANATIONS.items() if re.fullmatch(pattern, text)), "")
     message += f"{'' if message.endswith(' ') else ' '}({reason})" if reason else ""

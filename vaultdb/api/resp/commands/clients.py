@@ -40,7 +40,7 @@ def _age_s(session: RedisSession) -> int:
 
 
 def client_info(session: RedisSession) -> bytes:
-    """Return the session's line in the format of CLIENT LIST. Some clients fail without the fields that are always 0."""
+    """Return the session's line in the format of CLIENT LIST. Some clients need the fields that are always 0."""
     subscriber, queue = session.subscriber, session.queue
     states = {
         "O": session.client_id in session.server.monitors,

@@ -9,7 +9,7 @@ from vaultdb.api.resp.command import KeyCommand, Subcommands
 from vaultdb.api.resp.databases import PREFIXES, parse_database
 from vaultdb.api.resp.datatypes.access import paced_arguments
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
-from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, SYNTAX, CommandError, Reply, simple_string
+from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, SYNTAX, CommandError, Reply, Unsupported, simple_string
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
 
@@ -97,7 +97,7 @@ def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
-    raise CommandError("ERR access times and frequencies of keys are not tracked")
+    raise Unsupported("ERR access times and frequencies of keys are not tracked")
 
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:

@@ -10,7 +10,7 @@ from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand
 from vaultdb.api.resp.key_listing import matching_keys, scan_page
-from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
+from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, Unsupported
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Rejected, Unknown
 from vaultdb.kv import commands
@@ -79,8 +79,9 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
         raise CommandError(SYNTAX)
     prefix = session.key_prefix
     if session.database and not prefix:
-        raise CommandError(
-            "ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0"
+        raise Unsupported(
+            "ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0; use one of"
+            " the databases 3 to 15"
         )
     has_more, has_begun = True, False
     while has_more:
@@ -97,7 +98,7 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
 
 async def _flushall(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     if session.key_prefix:
-        raise CommandError("ERR FLUSHALL is allowed only in database 0; use FLUSHDB to clear this database")
+        raise Unsupported("ERR FLUSHALL is allowed only in database 0; use FLUSHDB to clear this database")
     return await _flush(node, session, arguments)
 
 

@@ -8,7 +8,7 @@ from vaultdb import limits
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KEYLESS_CALL, KeyCommand, NodeCommand, Subcommands
-from vaultdb.api.resp.replies import OK, CommandError, Reply, error_reply
+from vaultdb.api.resp.replies import OK, CommandError, LimitExceeded, Reply, error_reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall
 
@@ -47,7 +47,7 @@ def _declared_keys(arguments: Arguments) -> list[bytes]:
 
 def _check_size(source: bytes) -> None:
     if len(source) > limits.VALUE_BYTES_MAX:
-        raise CommandError(f"ERR the script exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes")
+        raise LimitExceeded(f"ERR the script exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes")
 
 
 async def _load(_: Node, session: RedisSession, arguments: Arguments) -> Reply:

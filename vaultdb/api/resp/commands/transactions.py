@@ -51,10 +51,15 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
     if session.queue is None:
         raise CommandError("ERR EXEC without MULTI")
     calls, watched, is_faulty = session.queue, dict(session.watched), session.has_queue_error
+    memory_bytes = session.queue_memory()
     session.end_transaction()
     if is_faulty:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    replies = await session.server.transactions.execute(node, session, calls, watched)
+    session.executing_bytes = memory_bytes
+    try:
+        replies = await session.server.transactions.execute(node, session, calls, watched)
+    finally:
+        session.executing_bytes = 0
     if replies is None:
         return NULL_ARRAY
     if RefusalReply in map(type, replies):

@@ -3,8 +3,8 @@
 The history shows only that a key was set or deleted. While anybody listens, a transaction therefore also publishes a
 *record* of its events, as a message in its commit. The record replaces what the broker would report for its keys.
 
-Each record has a *scope*, a key prefix that the client may write, and is valid only for keys with that prefix. The scope
-is also the beginning of its channel, so no token can forge the events of other keys.
+Each record has a *scope*, a key prefix that the client may write, and is valid only for keys with that prefix. The
+scope is also the beginning of its channel, so no token can forge the events of other keys.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from vaultdb.api.resp.txn.staging import checked_commit
 from vaultdb.btree.collection import Collection
 from vaultdb.errors import TooLarge
 from vaultdb.kv import commands
-from vaultdb.kv.store import COLLECTION_FIELDS
+from vaultdb.kv.pages import MARKER
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.wire.codec import pack, unpack
 
 Event = tuple[bytes, str]
@@ -141,8 +142,8 @@ class NotifyingBuffer(TxnBuffer):
         events = []
         for key, item in self._changes.items():
             if item is None:
-                found = self._found.get(key, ())
-                name = "del" if found is not None and len(found) != COLLECTION_FIELDS else None
+                found = self._found.get(key, [b""])  # A key that was not read counts as a string.
+                name = None if found is None or found[VALUE_FIELD].startswith(MARKER) else "del"
             else:
                 name = None if key in self._renewed or key in self._collections else "set"
             if name is not None and name != latest.get(key) and not key.startswith(limits.MESSAGE_PREFIX):
@@ -181,7 +182,7 @@ def plan_events(command: commands.Command) -> list[Event]:
             return [(key, "incrby")]
         case [commands.PUT, list() as flat, ttl_ms, _] if ttl_ms:
             return [(key, "expire") for key in flat[::2]]
-        case [commands.PUT, key, _, ttl_ms, _] if ttl_ms:
+        case [commands.PUT, key, _, ttl_ms, _] | [commands.STORE, key, _, _, ttl_ms, _, _] if ttl_ms:
             return [(key, "expire")]
         case [commands.TXN, _, operations, _]:
             return [event for operation in operations for event in plan_events(operation)]

@@ -2,7 +2,8 @@
 
 Each node stores the counts of its own subscribers in the replicated state, under keys that no client can name. The
 channels are hashed into groups with one key each, so that a change rewrites few counts. The keys expire if their node
-dies. SUBSCRIBE and UNSUBSCRIBE reply only once the counts are stored, and NUMSUB reads only those, so it is linearizable.
+dies. SUBSCRIBE and UNSUBSCRIBE reply only once the counts are stored, and NUMSUB reads only those, so it is
+linearizable.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ import msgpack
 
 import vaultdb
 from vaultdb import limits
-from vaultdb.api.resp.replies import OK, CommandError, EncodedReply
+from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Refusal, RefusalReply
 from vaultdb.api.resp.txn.jobs import (
     CHECK,
     EMPTY_JOB,
@@ -286,9 +286,13 @@ class _RunnerSlot:
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            replies, command, collection_bytes, used_keys = fields
+            replies, command, collection_bytes, used_keys, refusals = fields
             command = command and (LargeTxn(*decode_txn(command)) if is_large else decode_txn(command))
             outcome = JobDone([*map(EncodedReply, replies)], command, collection_bytes, tuple(used_keys))
+            for position, name, reason in refusals:  # They travel with the reply, which reaches the right client once.
+                reply = outcome.replies[position]
+                earlier = reply.refusals if type(reply) is RefusalReply else ()
+                outcome.replies[position] = RefusalReply.of(reply, [*earlier, Refusal(name, reason)])
         batch.set_outcome(index, outcome)
 
     def _on_end(self) -> None:
