@@ -354,7 +354,8 @@ class UnsupportedCommand(_Part):
     client: str = _field("The client's token, or else its name and address.", "")
     count: Count = _field("How often the client has sent it.", 0)
     age_ms: Count = _field("The time since the client last sent it.", 0)
-    limit: str = _field("The limit that it has exceeded, or an empty string if VaultDB lacks the command.", "")
+    limit: str = _field("The limit that it has exceeded, or an empty string if the command is unsupported.", "")
+    reason: str = _field("Why the command is unsupported, and what to do instead.", "")
 
 
 class RedisStatus(_Part):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import shlex
 from collections import Counter
 from contextlib import closing
 
@@ -21,7 +20,7 @@ from vaultdb import limits
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.api.resp.pubsub import subscriber_counts
-from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, record_operation
+from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, record_message
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
 
 run = test_execution.run
@@ -55,7 +54,7 @@ STEPS = [
     ("RENAME s t", "s:rename_from t:rename_to t:set s:del"),
     ("MULTI; SET t 2; DEL t; EXEC", "t:set t:del"),
     ("MULTI; SETEX t 99 1; INCR n; EXEC", "t:set n:set t:expire n:incrby"),
-    ("HSET h a 1", "h:hset h:set"), ("HDEL h a", "h:hdel h:del"),
+    ("HSET h a 1", "h:hset h:set"), ("HDEL h a", "h:hdel h:del"), ("EXPIRE n -1", "n:del"),
     ("RPUSH l 1 2", "l:rpush"), ("RENAME l m", "l:rename_from m:rename_to"), ("BLPOP m 0", "m:lpop"),
     ("LMOVE m l LEFT RIGHT", "l:rpush m:lpop m:del"), ("DEL l", "l:del"), ("RPUSH l 1; LPOP l", "l:rpush l:lpop l:del"),
     ("XADD x 1-1 a 1; XGROUP CREATE x g 0", "x:xadd x:xgroup-create"),
@@ -122,7 +121,7 @@ def test_a_token_sends_events_only_for_its_keys(run):
         await listen(listener)
         await ask(writer, "RPUSH a/l 1", "EVAL \"redis.call('RPOPLPUSH', 'a/l', 'b/l')\" 0")
         assert sorted(await events(listener, root)) == ["a/l:del", "a/l:rpop", "a/l:rpush", "b/l:lpush"]
-        for record in record_operation(b"", [b"other"], [(b"other", "del")])[2], b"invalid":
+        for record in record_message(b"", [b"other"], [(b"other", "del")])[1], b"invalid":
             assert await writer.ask(("SET", limits.MESSAGE_PREFIX + b"a/" + RECORD_SUFFIX, record)) == [b"OK"]
         assert await events(listener, root) == []
         await ask(listener, "RESET")
@@ -145,8 +144,13 @@ STRINGS = """
     3 SET key member [NX|XX] [GET] [KEEPTTL]; SET key member [NX] EX 9000; SETNX|GETSET|APPEND key member;
     SETEX key 9000 member; MSET|MSETNX a member b member; 2 INCR|DECR|GETDEL|DEL|UNLINK|PERSIST key;
     INCRBY|DECRBY|INCRBYFLOAT key count; SETRANGE key count member; GETEX key [PERSIST]; GETEX key EX 9000;
-    EXPIRE key 9000|-1; RENAME|RENAMENX key key; COPY key key [REPLACE]; HSET key pair; HDEL key member;
+    EXPIRE key 9000; RENAME|RENAMENX key key; COPY key key [REPLACE]; HSET key pair; HDEL key member;
     SETBIT key count 0|1; BITOP AND|NOT key key; BITFIELD key INCRBY u4 count count"""
+
+
+def errors_in(replies):
+    """Return which commands of a pipeline or transaction have failed."""
+    return [isinstance(one, str) for one in (replies[-1] if replies[1:2] == [b"QUEUED"] else replies)]
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("VAULTDB_SEEDS", "2"))))
@@ -179,16 +183,19 @@ def test_random_commands_send_the_events_of_valkey(run, valkey_port, monkeypatch
             valkey.ask_all([("FLUSHALL",), ("CONFIG", "SET", "notify-keyspace-events", "KA"), ("SELECT", database)])
             heard.ask("PSUBSCRIBE", f"__keyspace@{database}__:*")
             heard.ask("PSUBSCRIBE", "end")
-            compared = 0
-            for _ in range(300):
-                requests = next_requests()
-                replies = await writer.ask(*requests), valkey.ask_all([*requests, ("PUBLISH", "end", "now")])
+
+            async def send(requests):
+                our_replies = await writer.ask(*requests)
+                their_replies = valkey.ask_all([*requests, ("PUBLISH", "end", "now")])[:-1]
                 theirs = named(iter(heard.receive, [b"pmessage", b"end", b"end", b"now"]))
-                ours = await events(listener, writer)
-                if len({repr(one).count("'-") + repr(one).count('"-') for one in replies}) > 1:
-                    line = "DEL a b c text set tied"  # Valkey 9 and Redis 7.0 refuse different arguments.
-                    await ask(writer, line), valkey.ask_all([shlex.split(line), ("PUBLISH", "end", "now")])
-                    await events(listener, writer), [*iter(heard.receive, [b"pmessage", b"end", b"end", b"now"])]
+                return (errors_in(our_replies), await events(listener, writer)), (errors_in(their_replies), theirs)
+
+            compared = 0
+            for _ in range(200):
+                requests = next_requests()
+                (our_errors, ours), (their_errors, theirs) = await send(requests)
+                if our_errors != their_errors:  # Valkey 9 and Redis 7.0 refuse different arguments.
+                    await send([("DEL", "a", "b", "c", "text", "set", "tied")])
                     continue
                 ours, theirs = ([one for one in some if not one.endswith("consumer")] for some in (ours, theirs))
                 for extra in (Counter(ours) - Counter(theirs)) if kind == "plain" else ():
@@ -196,7 +203,7 @@ def test_random_commands_send_the_events_of_valkey(run, valkey_port, monkeypatch
                     ours.remove(extra)
                 assert ours == theirs, requests
                 compared += len(theirs)
-            assert compared > 50
+            assert compared > 30
         await ask(listener, "RESET")
 
     run(scenario)

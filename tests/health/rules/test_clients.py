@@ -4,12 +4,13 @@ from tests.health.builders import answer, findings_by_code, observed
 
 
 def test_unsupported_commands_are_reported_for_ten_minutes():
-    def reasons(*ages_ms):
-        uses = [{"command": "PFADD", "client": "desk", "count": 1, "age_ms": age_ms} for age_ms in ages_ms]
+    def reasons(*ages_ms, **more):
+        uses = [{"command": "PFADD", "client": "desk", "count": 1, "age_ms": age_ms} | more for age_ms in ages_ms]
         return [
             one.why for one in findings_by_code(observed(1, answer(1, api={"redis": {"unsupported": uses}}))).values()
         ]
 
     assert reasons(600_000) == []
     assert reasons(599_999, 600_000) == ["PFADD from desk (once)"]
+    assert reasons(0, reason="count with a set") == ["PFADD from desk (once: count with a set)"]
     assert reasons(*range(7))[0].endswith("(once) and 2 more")

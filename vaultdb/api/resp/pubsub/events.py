@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
+from itertools import starmap, takewhile
 from typing import Any
 
 from vaultdb import limits
@@ -69,7 +69,8 @@ class NotifyingBuffer(TxnBuffer):
 
     def observe(self, name: str, arguments: Arguments, keys: Sequence[bytes], execute: Callable[[], Reply]) -> Reply:
         """Execute a command, and collect its events. `keys` include the prefix of their database."""
-        self._touched = touched = {}
+        touched: dict[bytes, Collection | None] = {}
+        self._touched = touched
         try:
             reply = execute()
         finally:
@@ -160,8 +161,8 @@ class NotifyingBuffer(TxnBuffer):
             if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
                 by_scope.setdefault(scope, []).append(key)
         with suppress(TooLarge):
-            if records := [record_operation(scope, keys, events) for scope, keys in by_scope.items()]:
-                operations = [*records, *(command.then if command else ())]
+            if records := [record_message(scope, keys, events) for scope, keys in by_scope.items()]:
+                operations = [*starmap(commands.op_put, records), *(command.then if command else ())]
                 return checked_commit(self.compares(), operations, self.read_bytes(), self._commands_version)
         return command
 
@@ -175,7 +176,7 @@ def _is_zadd_option(word: bytes) -> bool:
     return word.upper() in (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 
 
-def plan_events(command: commands.Command) -> list[Event]:
+def plan_events(command: commands.Command | commands.Op) -> list[Event]:
     """Return the events of an executed state-machine command that its history does not show."""
     match command:
         case [commands.INCREMENT, key, *_]:
@@ -189,13 +190,13 @@ def plan_events(command: commands.Command) -> list[Event]:
     return []
 
 
-def record_operation(scope: bytes, keys: Sequence[bytes], events: Iterable[Event]) -> commands.Op:
-    """Return the operation that publishes the events of `keys`. Raises TooLarge."""
+def record_message(scope: bytes, keys: Sequence[bytes], events: Iterable[Event]) -> tuple[bytes, bytes]:
+    """Return the key and the value of the message that reports the events of `keys`. Raises TooLarge."""
     if sum(map(len, keys)) > limits.VALUE_BYTES_MAX:
         raise TooLarge("the keys do not fit into a record")
     numbers = {key: number for number, key in enumerate(keys)}
     record = pack([keys, [(numbers[key], name) for key, name in events if key in numbers]])
-    return commands.op_put(limits.MESSAGE_PREFIX + scope + RECORD_SUFFIX, record)
+    return limits.MESSAGE_PREFIX + scope + RECORD_SUFFIX, record
 
 
 def parse_record(message_key: bytes, record: bytes) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:

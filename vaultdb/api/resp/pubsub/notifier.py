@@ -14,7 +14,7 @@ from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import Node, read
 from vaultdb.api.model.results import ReadValues, WriteResult
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
-from vaultdb.api.resp.pubsub.events import Event, plan_events, record_operation
+from vaultdb.api.resp.pubsub.events import Event, plan_events, record_message
 from vaultdb.kv import commands
 from vaultdb.versions import COMMANDS_WITH_PIECES
 
@@ -73,5 +73,5 @@ class Notifier:
     def _publish(self, events: list[Event], _: object = None) -> None:
         for start in range(0, len(events) if self.is_on else 0, _RECORD_EVENTS_MAX):
             part = events[start : start + _RECORD_EVENTS_MAX]
-            _, key, record = record_operation(b"", [key for key, _ in part], part)[:3]
+            key, record = record_message(b"", [key for key, _ in part], part)
             self._node.propose([commands.put([(key, record)]), commands.delete([key])], lambda _: None)

@@ -72,7 +72,8 @@ class SubscriberCounts:
         """Wait until the current counts are stored. Return the error if that has failed; it is then retried later."""
         if self._task is None:
             return None
-        self._waiters.append(waiter := asyncio.get_running_loop().create_future())
+        waiter: asyncio.Future[VaultError | None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
         self._change.set()
         return await waiter
 
