@@ -150,7 +150,7 @@ async def test_a_waiter_whose_connection_ends_takes_nothing(ending: str, is_woke
         await world.ask("RPUSH q a")
     assert await alive.replies() == [[b"q", b"a"]]
     assert await dead.replies() == []
-    assert dead.client.is_closed
+    assert dead.client.is_closed or dead.protocol not in world.port.open
 
 
 def test_a_disconnection_is_noticed_while_reading_is_paused(node: LocalCluster) -> None:

@@ -322,7 +322,8 @@ def test_the_database_is_the_read_level() -> None:
         assert client.node.levels == [ConsistencyLevel("session", min_revision=1)] + [LINEARIZABLE] * 3
         assert await client.ask(("SELECT", 16), ("FLUSHDB",)) == [
             "-ERR DB index is out of range",
-            "-ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0",
+            "-ERR flushing is not allowed in databases 1 and 2, because they share the keys of database 0; use one of"
+            " the databases 3 to 15",
         ]
 
     scenario(run)

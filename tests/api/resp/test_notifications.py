@@ -54,6 +54,7 @@ STEPS = [
     ("RENAME s t", "s:rename_from t:rename_to t:set s:del"),
     ("MULTI; SET t 2; DEL t; EXEC", "t:set t:del"),
     ("MULTI; SETEX t 99 1; INCR n; EXEC", "t:set n:set t:expire n:incrby"),
+    ("""SET j '{"a":"b"}' EX 99""", "j:set j:expire"),
     ("HSET h a 1", "h:hset h:set"), ("HDEL h a", "h:hdel h:del"), ("EXPIRE n -1", "n:del"),
     ("RPUSH l 1 2", "l:rpush"), ("RENAME l m", "l:rename_from m:rename_to"), ("BLPOP m 0", "m:lpop"),
     ("LMOVE m l LEFT RIGHT", "l:rpush m:lpop m:del"), ("DEL l", "l:del"), ("RPUSH l 1; LPOP l", "l:rpush l:lpop l:del"),

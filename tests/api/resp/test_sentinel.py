@@ -18,7 +18,6 @@ from vaultdb.api.auth.rights import MESSAGE_PREFIX, Rights
 from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.resp import sentinel
 from vaultdb.api.resp.login import RedisLogin
-from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.errors import Busy, Forbidden, Unavailable
 
 ADDRESS: Request = ("SENTINEL", "get-master-addr-by-name", "local")
@@ -57,7 +56,6 @@ class MemberNode(LoopNode):
 @pytest.fixture(autouse=True)
 def _no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sentinel, "CHECK_INTERVAL_S", 0)
-    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
 
 
 @pytest.fixture(autouse=True)

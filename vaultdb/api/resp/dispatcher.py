@@ -170,6 +170,7 @@ class CommandDispatcher:
         `is_unrestricted` says that the client may use every command, so `_check_allowed` can be skipped.
         """
         waiting, session = self.waiting, self.session
+        dequeue = waiting.popleft if is_unrestricted else self._dequeue_and_report
         for taken in range(count):
             if not waiting or batch.is_full or session.has_quit:
                 break
@@ -181,10 +182,7 @@ class CommandDispatcher:
                 return
             if not self._dispatch_request(waiting[0], batch, is_unrestricted):
                 break
-            if is_unrestricted:
-                waiting.popleft()
-            else:
-                self._report(waiting.popleft())
+            dequeue()
         if session.has_quit:
             waiting.clear()
         if batch.needs_node:
@@ -444,6 +442,9 @@ class CommandDispatcher:
             self._outcomes.count(status, requests)
             self._load.count_failure(status, requests)
 
+    def _dequeue_and_report(self) -> None:
+        self._report(self.waiting.popleft())
+
     def _report(self, request: RespRequest) -> None:
         """Send a request to the monitors, unless it is unknown or its client has not logged in."""
         if not self._monitors:
@@ -514,12 +515,15 @@ class CommandDispatcher:
         login, count = self.session.login, len(keys)
         self.latest_request = _GET_REQUEST
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
-        if node is None or count > KEYS_MAX:
+        if node is None:
             return False
-        if count > STEP_COMMANDS and not loop_slices.has_time():
-            self.waiting += ([b"GET", key] for key in keys)
-            self.dispatch()
-            return True
+        if count > STEP_COMMANDS:
+            if count > KEYS_MAX:
+                return False
+            if not loop_slices.has_time():
+                self.waiting += ([b"GET", key] for key in keys)
+                self.dispatch()
+                return True
         values = node.read_cached(keys, level)
         if values is None:
             self.waiting += ([b"GET", key] for key in keys)

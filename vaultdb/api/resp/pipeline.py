@@ -191,7 +191,7 @@ def outcome_reply(
         session.revision = max(session.revision, outcome.revision)
         if isinstance(plan, ReadPlan):
             outcome = ReadValues(outcome.op_results, outcome.revision, 0)
-        elif len(plan.command) > _PLAIN_FIELDS and command.group != NATIVE_GROUP:
+        elif plan.command[_PLAIN_FIELDS:] and command.group != NATIVE_GROUP:
             session.server.notifier.after_write(plan.command, outcome)
     try:
         return plan.make_reply(outcome)  # type: ignore[arg-type]

@@ -24,8 +24,7 @@ from vaultdb.api.resp.txn.staging import checked_commit
 from vaultdb.btree.collection import Collection
 from vaultdb.errors import TooLarge
 from vaultdb.kv import commands
-from vaultdb.kv.pages import MARKER
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import is_collection
 from vaultdb.wire.codec import pack, unpack
 
 Event = tuple[bytes, str]
@@ -143,8 +142,8 @@ class NotifyingBuffer(TxnBuffer):
         events = []
         for key, item in self._changes.items():
             if item is None:
-                found = self._found.get(key, [b""])  # A key that was not read counts as a string.
-                name = None if found is None or found[VALUE_FIELD].startswith(MARKER) else "del"
+                found = self._found.get(key, ())  # A key that was not read counts as a string.
+                name = None if found is None or is_collection(found) else "del"
             else:
                 name = None if key in self._renewed or key in self._collections else "set"
             if name is not None and name != latest.get(key) and not key.startswith(limits.MESSAGE_PREFIX):
