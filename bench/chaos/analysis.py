@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import collections, conflated, feed, hot_keys, limited, queued, transact
+from bench.chaos.workload import collections, conflated, feed, hot_keys, limited, queued, scripts, transact
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -42,6 +42,7 @@ def violations(run: ChaosRun) -> list[ConsistencyViolation]:
         *queued.violations((burst for record in run.records for burst in record.queued_bursts), traces),
         *conflated.violations(traces),
         *collections.violations(run.records, run.queues),
+        *scripts.violations(run.records, traces),
         *transact.violations(traces),
     ]
 
@@ -99,11 +100,12 @@ def void_reasons(run: ChaosRun) -> list[str]:
     for record in run.records:
         for (kind, outcome), count in record.outcomes.items():
             done[kind] += count if outcome == DONE else 0
-    rare = {
-        kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in run.unsupported
-    }
+    # Large commits are too expensive to be frequent. The check of progress requires one after the faults.
+    exempt = (*run.unsupported, scripts.LARGE)
+    rare = {kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in exempt}
     reasons = [f"void: only {count} of {kind}" for kind, count in rare.items()]
-    mixed = done.total() - sum(done[kind] for kind in (*hot_keys.KINDS, *collections.KINDS, feed.KIND, queued.KIND))
+    separate = (*hot_keys.KINDS, *collections.KINDS, *scripts.KINDS, feed.KIND, queued.KIND)
+    mixed = done.total() - sum(done[kind] for kind in separate)
     if mixed < _RATE_MIN * seconds:
         reasons.append(f"void: only {mixed} operations in {seconds:.0f} s")
     if run.lease_holders is not None and not (run.lease_holders and run.local_reads):

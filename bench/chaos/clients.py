@@ -18,7 +18,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from bench.chaos.cluster import MachineAddress
-from bench.chaos.controls import WrongPushes, with_planted_bug
+from bench.chaos.controls import UncomparedReads, WrongPushes, with_planted_bug
 from bench.chaos.mirrors import BOUNDS_S, read_mirrors
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import DirectTransport, OpTransport
@@ -35,6 +35,7 @@ from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.limited import LimitedPutOp
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
 from bench.chaos.workload.mix import next_request
+from bench.chaos.workload.scripts import ScriptLoad
 from bench.chaos.workload.tapes import ConsumerClient
 from bench.chaos.workload.writes import SentinelOp
 from vaultdb.errors import VaultError
@@ -58,6 +59,8 @@ _FEED_CLIENT = 70
 """The first id of the clients that publish quotes, counted from the first id of their process."""
 _QUEUED_CLIENT = 75
 """The id of the client that sends asynchronous writes, counted from the first id of its process."""
+_SCRIPT_CLIENT = 76
+"""The id under which prices are set and scripts book orders, counted from the first id of their process."""
 _CATCH_UP_S = 120.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 120.0
@@ -158,6 +161,7 @@ class _ClientWorker:
             if spec.has_collections:
                 redis = WrongPushes if spec.is_control else RedisTransport
                 load.append(CollectionLoad(self._record, self._stopping).run(redis, spec.addresses, self._generator))
+                load.append(self._run_scripts(spec.first_id + _SCRIPT_CLIENT))
         if issubclass(kind, AsyncClientTransport):
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
@@ -219,6 +223,11 @@ class _ClientWorker:
         nodes = [transport.connection(address) for address in self._spec.addresses]
         await queued.send_bursts(nodes, WorkloadState(client_id, rng), self._record, self._stopping)
         await transport.close()
+
+    async def _run_scripts(self, client_id: int) -> None:
+        kind = UncomparedReads if self._spec.is_control else RedisTransport
+        workload = WorkloadState(client_id, random.Random(self._generator.random()))
+        await ScriptLoad(kind, self._spec.addresses, workload, self._record).run(self._stopping)
 
     async def _run_conflated_feed(self, client_id: int, max_delay_s: float | None) -> None:
         rng = random.Random(self._generator.random())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -11,11 +12,13 @@ from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
 from bench.chaos.workload.collections import RedisTransport
 from bench.chaos.workload.historical import ReadThenOp
 from bench.chaos.workload.reads import ReadOp
+from bench.chaos.workload.scripts import COPIES, PRICE
 from bench.chaos.workload.writes import IncrementOp
 from bench.checkers.history import DiffResult, KeyHistoryResult, RangeHistoryResult
 from bench.checkers.watches import CHANGE
 
 _BUG_CHANCE = 0.2
+_COMMIT_DELAY_S = 0.1
 
 
 class _BuggyTransport(OpTransport):
@@ -88,6 +91,21 @@ class WrongPushes(RedisTransport):
         return await super().call(*words)
 
 
+class UncomparedReads(RedisTransport):
+    """Executes a script as a node would that omits the comparison of a key that is only read.
+
+    It also leaves out a key of some bookings.
+    """
+
+    async def call(self, *words: str | int) -> Any:
+        if words[0] != "EVAL":
+            return await super().call(*words)
+        price = (await super().call("GET", PRICE) or b"").decode()
+        await asyncio.sleep(_COMMIT_DELAY_S)
+        keys = words[4:][: COPIES - (self.rng.random() < _BUG_CHANCE)]
+        return await super().call("MSET", *(word for key in keys for word in (key, price)))
+
+
 PLANTED_BUGS: Mapping[str, type[_BuggyTransport]] = {
     "http": StaleReads,
     "native": DoubleIncrements,
@@ -113,6 +131,11 @@ QUEUE_MESSAGES = {
     "half an import": "not the latest complete import",
 }
 """The same for the bugs that are planted only if the cluster supports collections."""
+SCRIPT_MESSAGES = {
+    "a key that is read but not compared": "but the price was already",
+    "half a commit": "only a part of the booking",
+}
+"""The same for scripts, which run in the same clusters."""
 
 
 def with_planted_bug(name: str, transport: OpTransport) -> OpTransport:
@@ -128,5 +151,5 @@ def drop_watch_event(record: ClientRecord) -> None:
 
 def undetected_bugs(messages: Sequence[str], *, has_collections: bool = False) -> list[str]:
     """Returns the planted bugs that no checker reported."""
-    expected = _EXPECTED_MESSAGES | (QUEUE_MESSAGES if has_collections else {})
+    expected = _EXPECTED_MESSAGES | (QUEUE_MESSAGES | SCRIPT_MESSAGES if has_collections else {})
     return [bug for bug, fragment in expected.items() if not any(fragment in message for message in messages)]

@@ -6,15 +6,15 @@
 
 Five members run on separate hosts, and clients on another host send requests to all of them over HTTP, the native port
 and the Python client. Hot keys are read at every member all the time, so the faults hit nodes that hold read leases. At
-the end all faults are undone: every member must serve again and have the same state, and watchers must catch up. The
-checkers treat VaultDB as a black box. A run with too few operations or faults is void, and fails. The record of a
-failed run is kept in build/chaos.
+the end all faults are undone: every member must serve again and have the same state, every client must finish, and
+watchers must catch up. The checkers treat VaultDB as a black box. A run with too few operations or faults is void, and
+fails. The record of a failed run is kept in build/chaos.
 
 The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
 members are also downgraded to it during the run. An even seed uses the current version with its newest formats, which
-read leases and Redis collections need. A multiple of four also requires tokens, and adds clients whose token has a low
-limit. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine
-cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+read leases, Redis collections and large commits need. A multiple of four also requires tokens, and adds clients whose
+token has a low limit. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if
+this machine cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations

@@ -42,6 +42,8 @@ class ClientRecord:
     """The pushes and pops of each Redis collection."""
     wrong_imports: list[str] = field(default_factory=list)
     """A message for each read that found an imported list incomplete or out of date."""
+    script_outcomes: dict[str, str] = field(default_factory=dict)
+    """The outcome of each booking that was made with a script, by its unique name."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

@@ -16,7 +16,7 @@ from bench.chaos.controls import drop_watch_event
 from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
-from bench.chaos.workload import collections, limited
+from bench.chaos.workload import collections, limited, scripts
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.mix import NEED_NEWEST_FORMATS
 from bench.chaos.workload.reads import ReadOp
@@ -32,9 +32,9 @@ _RATE = 300.0
 """The operations per second that all clients together start, if the cluster keeps up."""
 _CLIENTS = 8
 """The number of clients per transport."""
-_PROBE_CLIENT, _NEMESIS_CLIENT = 900, 901
-"""The client ids in the recorded history for the final check of the healed cluster, and for the writes that the fault
-injector (nemesis) makes itself.
+_PROBE_CLIENT, _NEMESIS_CLIENT, _PROGRESS_CLIENT = 900, 901, 902
+"""The client ids in the recorded history for the final check of the healed cluster, for the writes that the fault
+injector (nemesis) makes itself, and for the scripts that must make progress in the healed cluster.
 """
 _PROBE_TIMEOUT_MS = 60_000
 _PROBE_PAUSE_S = 0.2
@@ -171,14 +171,17 @@ def run(
         except TimeoutError as error:
             chaos_run.problems.append(f"not healed: {error}")
         _for_each_process(chaos_run, processes, ClientProcess.wait)
+        addresses = list(cluster.addresses().values())
         with cluster.on_client_host():
-            probe = asyncio.run(_probe(transports, list(cluster.addresses().values())))
+            probe = asyncio.run(_probe(transports, addresses))
         chaos_run.records.append(probe)
         chaos_run.problems += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
         try:
             if cluster.is_new:
+                chaos_run.silent_revisions += 1  # The script's source is stored once.
                 with cluster.on_client_host():
-                    chaos_run.queues = asyncio.run(_read_queues(next(iter(cluster.addresses().values()))))
+                    chaos_run.problems += asyncio.run(_check_progress(addresses, probe))
+                    chaos_run.queues = asyncio.run(_read_queues(addresses[0]))
             state = cluster.digests()
         except TimeoutError as error:
             chaos_run.problems.append(str(error))
@@ -209,6 +212,11 @@ def _for_each_process(
             processes.remove(process)
             chaos_run.problems.append(f"the clients over {process.transport} have failed: {error!r}")
     return results
+
+
+async def _check_progress(addresses: Sequence[MachineAddress], record: ClientRecord) -> list[str]:
+    workload = WorkloadState(_PROGRESS_CLIENT, random.Random(0))
+    return await scripts.ScriptLoad(collections.RedisTransport, addresses, workload, record).check_progress()
 
 
 async def _read_queues(address: MachineAddress) -> dict[str, QueueContents]:

@@ -29,6 +29,8 @@ class NativeOpTransport(DirectTransport):
     """Sends one RESP 3 command at a time."""
 
     database = 0
+    timeout_s = 0.0
+    """How long to wait for a reply, if that is longer than usual."""
 
     def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
@@ -50,7 +52,7 @@ class NativeOpTransport(DirectTransport):
         if connection is None:
             connection = self._connections[node] = await NativeSocket.open(node, self.database)
         try:
-            reply = await connection.execute(*words)
+            reply = await connection.execute(*words, timeout_s=self.timeout_s)
         except Unknown:
             self._connections.pop(node).close()
             raise
@@ -106,11 +108,11 @@ class NativeSocket:
             raise Unavailable(f"{node.host}:{node.native} refuses: {greeting}")
         return connection
 
-    async def execute(self, *words: str | int | bytes) -> Any:
+    async def execute(self, *words: str | int | bytes, timeout_s: float = 0.0) -> Any:
         """Sends a command and returns the reply, which may be a VaultError. Raises Unknown if no reply comes."""
         self.writer.write(hiredis.pack_command(words))  # type: ignore[arg-type]
         try:
-            async with asyncio.timeout(ATTEMPT_TIMEOUT_S):
+            async with asyncio.timeout(max(timeout_s, ATTEMPT_TIMEOUT_S)):
                 return await self.next()
         except TimeoutError as error:
             raise Unknown("the node does not answer") from error
