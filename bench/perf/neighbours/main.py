@@ -93,6 +93,7 @@ def turn(workload: Workload, row: str, seconds: float, probes: Executor) -> Time
     with closing(Connection(neighbour.address if neighbour else workload.address)) as connection:
         if neighbour:
             neighbour.prepare(connection)
+            seconds *= neighbour.turn_factor
         start = monotonic() + workloads.LEAD_MS / 1000
         reads = probes.submit(probe, address, workload.read, _READS_PER_S, start, seconds)
         writes = probes.submit(probe, address, workload.write, _WRITES_PER_S, start, seconds)
@@ -177,6 +178,14 @@ def start_stores(
     return stores
 
 
+def _unsupported_rows(program: Path) -> Iterator[str]:
+    """Yield the rows whose requests an earlier version refuses."""
+    if not (program / "vaultdb/btree").exists():
+        yield "lrange"
+    if "LARGE_TXN" not in (program / "vaultdb/limits.py").read_text(encoding="utf-8"):
+        yield from ("largest-commit", "contended-script")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     rows = [row for row in ROWS if row != baseline(row)]
@@ -193,8 +202,9 @@ def main() -> int:
         if options.compare:
             programs[options.compare] = checkout(options.compare, Path(directory, "other"))
         stores = start_stores(stack, programs, () if options.compare else options.peers, has_tls="tls" in options.rows)
-        if options.compare and not (programs[options.compare] / "vaultdb/btree").exists():
-            del stores[options.compare].neighbours["lrange"]  # That version has no lists.
+        if options.compare:
+            for row in _unsupported_rows(programs[options.compare]):
+                del stores[options.compare].neighbours[row]
         found = measure(stores, options.rows, options.seconds, options.turns)
     print(tables.table(COLUMNS, [cells(found, row) for row in found]))
     return 0

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import json
 import math
+import secrets
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from itertools import chain
@@ -26,6 +27,8 @@ ROWS = {
     "large-value": "values of 1 MB",
     "scan": "scans of 10,000 keys",
     "lrange": "`LRANGE` of 200,000 elements",
+    "largest-commit": "one `MULTI` of 32,768 keys and 64 MiB",
+    "contended-script": "scripts of 5,000 calls that read the written key",
     "expiry": "50,000 keys expire",
     "metrics": "metrics and status every second",
     "tls-idle": "none, with TLS",
@@ -36,6 +39,8 @@ LEAD_MS = 200
 _OK = b"+OK\r\n"
 _POLL_MS = 20
 _LARGE = value_of("large") * 10_000
+_CONTENDED = "redis.call('GET', KEYS[1]) for at = 1, 5000 do redis.call('SET', KEYS[2], at) end return 1"
+"""The small writes change its first key so often that no attempt fits between two of them."""
 
 
 class Neighbour(NamedTuple):
@@ -45,6 +50,8 @@ class Neighbour(NamedTuple):
     interval_s: float = 0.0
     """The minimum time from the start of one round to the start of the next."""
     prepare: Callable[[Connection], None] = lambda _: None
+    turn_factor: int = 1
+    """How many times longer than usual a turn must be, so that it includes a whole round."""
 
 
 class Workload(NamedTuple):
@@ -76,6 +83,8 @@ def vaultdb(http: Address, resp: Address, tls: Address) -> Workload:
         "large-value": Neighbour(http, _sends(*large)),
         "scan": Neighbour(http, _sends(Exchange(scan, b'{"count":10000,'))),
         "lrange": _long_list(resp),
+        "largest-commit": _largest_commit(resp),
+        "contended-script": _contended_script(resp),
         "expiry": _expiry(http, lambda keys, at_ms: put(keys, f"?ttl_ms={max(1, at_ms - wall_ms())}"), gone),
         "metrics": Neighbour(http, _sends(_http("GET", "/metrics"), _http("GET", "/status")), 1.0),
         "tls": _connections(tls, read),
@@ -99,6 +108,8 @@ def redis(address: Address, tls: Address) -> Workload:
         "bulk-write": Neighbour(address, _sends(put(_keys("bulk", 5_000)))),
         "large-value": Neighbour(address, _sends(*large)),
         "lrange": _long_list(address),
+        "largest-commit": _largest_commit(address),
+        "contended-script": _contended_script(address),
         "expiry": _expiry(address, put_expiring, [Exchange(redis_command("DBSIZE"), b":0\r\n")]),
         "tls": _connections(tls, read),
     }
@@ -157,6 +168,24 @@ def _long_list(address: Address) -> Neighbour:
                 connection.check(Exchange(redis_command("RPUSH", "list", *batch), b":%d\r\n" % (number * len(batch))))
 
     return Neighbour(address, _sends(read), prepare=prepare)
+
+
+def _largest_commit(address: Address) -> Neighbour:
+    """Return a neighbour whose commands are queued in advance, so that its round consists of EXEC alone."""
+    count = 32_768
+
+    def prepare(connection: Connection) -> None:
+        connection.check(Exchange(redis_command("MULTI"), _OK))
+        for keys in _batches("job", count, 1_024):
+            sets = (redis_command("SET", key, secrets.token_hex(1_024)) for key in keys)
+            connection.check(Exchange(b"".join(sets), b"+QUEUED\r\n" * len(keys)))
+
+    commit = Exchange(redis_command("EXEC"), b"*%d\r\n" % count + _OK * count)
+    return Neighbour(address, _sends(commit), math.inf, prepare, turn_factor=3)
+
+
+def _contended_script(address: Address) -> Neighbour:
+    return Neighbour(address, _sends(Exchange(redis_command("EVAL", _CONTENDED, "2", "order", "booked"), b":1\r\n")))
 
 
 def _connections(address: Address, read: Exchange) -> Neighbour:
