@@ -105,6 +105,7 @@ GROUPS = {
         "redis-lock": Benchmark("faults.redis_lock", "holds a redis-py lock while leaders are killed"),
         "redis-transactions": Benchmark("faults.redis_transactions", "uses WATCH and MULTI while leaders are killed"),
         "software-faults": Benchmark("software.faults", "runs third-party Redis programs while leaders fail"),
+        "software-backlog": Benchmark("software.backlog", "has four job queues work off a backlog through a failover"),
         "operations": Benchmark("faults.operations", "upgrades, replaces, grows and restores under load (root)"),
         "drill": Benchmark("faults.drill.main", "repairs several disasters in a row, as the manual says", _COMPILER),
         "alerting": Benchmark("faults.alerting.main", "checks that faults are reported in time (root)", _FAULT_TOOLS),

@@ -1,6 +1,7 @@
-"""Runs unchanged third-party Redis software: NautilusTrader, cryptofeed, Celery and RQ.
+"""Runs unchanged third-party Redis software: NautilusTrader, cryptofeed, Celery, RQ, Dramatiq and BullMQ.
 
 faults.py         the campaign that runs them through failures of the leader
+backlog.py        the campaign in which the job queues work off a backlog
 speed.py          their throughput, beside Redis
 cluster.py        three voters, and a learner on the applications' host
 applications.py   starts the programs, gives them work, and checks their results

@@ -117,7 +117,7 @@ def _start(stack: contextlib.ExitStack, cluster: LearnerCluster, name: str) -> A
     else:
         url = cluster.url(token, PROGRAMS[name].database)
     application = stack.enter_context(Application(name, url))
-    application.start_consumer()
+    application.start()
     return application
 
 

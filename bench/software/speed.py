@@ -64,7 +64,7 @@ def measure(cluster: LearnerCluster, redis_port: int, row: Row, rounds: int) -> 
         Application(row.program, urls[1], row.variables) as other,
     ):
         for application in (ours, other):
-            application.start_consumer()
+            application.start()
         for application in (ours, other):
             _per_s(application, _WARM_UP)
         for _ in range(rounds):

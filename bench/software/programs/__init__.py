@@ -1,14 +1,22 @@
 """Small programs that use third-party software. They run in `.venv/software`, and cannot import VaultDB.
 
-Each has a working directory of its own, connects to the URL in the variable REDIS_URL, and defines these functions:
+Each has a working directory of its own, connects to the URL in the variable REDIS_URL, and defines one or both of
+these groups of functions:
 
     produce()      submits the orders, trades or jobs of each of the `batches`, and waits until they are complete
     consume()      runs a worker or a subscriber, if the software has one
     audit(count)   reads the results in a new process, after the others have been killed
+
+    schedule(count)   adds delayed jobs that are due at once, whose sizes are taken in turn from the variable JOB_BYTES
+    work_off()        runs a worker with the library's default settings
+
+bullmq.cjs is such a program for Node.js.
 """
 
 from __future__ import annotations
 
+import os
+import secrets
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -27,6 +35,21 @@ def batches() -> Iterator[range]:
         yield range(start, stop)
         record("completed", stop)
         start = stop
+
+
+def size_of(number: int) -> int:
+    sizes = os.environ["JOB_BYTES"].split(",")
+    return int(sizes[number % len(sizes)])
+
+
+def payload_of(number: int) -> str:
+    return secrets.token_hex(size_of(number) // 2)
+
+
+def backlog_job(number: int, payload: str | bytes) -> None:
+    if len(payload) != size_of(number):
+        raise ValueError(f"job {number} has {len(payload)} bytes")
+    record("runs", number)
 
 
 def record(journal: str, number: int) -> None:

@@ -6,10 +6,9 @@ import os
 
 from celery import Celery
 
-from bench.software.programs import Audit, batches, record, recorded
+from bench.software.programs import Audit, backlog_job, batches, payload_of, record, recorded
 
 app = Celery("desk", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
-app.conf.task_acks_late = True
 
 
 def job(number: int) -> int:
@@ -17,7 +16,7 @@ def job(number: int) -> int:
     return number
 
 
-task = app.task(job)
+task, backlog_task = app.task(job), app.task(backlog_job)
 
 
 def produce() -> None:
@@ -27,6 +26,16 @@ def produce() -> None:
 
 
 def consume() -> None:
+    app.conf.task_acks_late = True
+    work_off()
+
+
+def schedule(count: int) -> None:
+    for number in range(count):
+        backlog_task.apply_async((number, payload_of(number)), countdown=0.001)
+
+
+def work_off() -> None:
     app.worker_main(["--quiet", "worker", "--concurrency=2", "--hostname=worker@localhost"])
 
 

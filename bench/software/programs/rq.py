@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import time
+from datetime import UTC, datetime
 
 import redis
 from rq import Queue, Worker
 
-from bench.software.programs import POLL_S, SOCKET_TIMEOUT_S, Audit, batches, record, recorded
+from bench.software.programs import POLL_S, SOCKET_TIMEOUT_S, Audit, backlog_job, batches, record, recorded, size_of
 
 queue = Queue(connection=redis.Redis.from_url(os.environ["REDIS_URL"], socket_timeout=SOCKET_TIMEOUT_S))
 
@@ -27,6 +28,19 @@ def produce() -> None:
 
 def consume() -> None:
     Worker([queue], connection=queue.connection).work(logging_level="WARNING")
+
+
+def schedule(count: int) -> None:
+    for start in range(0, count, 50):
+        with queue.connection.pipeline() as pipeline:
+            for number in range(start, min(start + 50, count)):
+                payload = os.urandom(size_of(number))  # RQ would compress text.
+                queue.enqueue_at(datetime.now(UTC), backlog_job, number, payload, pipeline=pipeline)
+            pipeline.execute()
+
+
+def work_off() -> None:
+    Worker([queue], connection=queue.connection).work(with_scheduler=True, logging_level="WARNING")
 
 
 def audit(count: int) -> Audit:

@@ -50,7 +50,7 @@ def test_the_benchmark_prints_its_table() -> None:
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_the_audit_reports_a_lost_write(url: str, name: str) -> None:
     with Application(name, url) as application, redis.Redis.from_url(url, socket_timeout=PATIENCE_S) as store:
-        application.start_consumer()
+        application.start()
         application.submit(4)
         application.wait()
         for command, pattern, *arguments in map(str.split, LOSSES[name].values()):
