@@ -35,6 +35,18 @@ def test_all_requests_that_have_arrived_are_executed(monkeypatch):
     uvloop.run(scenario())
 
 
+def test_requests_after_quit_are_dropped():
+    async def scenario():
+        client = PatientClient()
+        client.send(("SET", "a", 1), ("QUIT",))
+        client.send(("SET", "a", 2))
+        client.protocol.connection_lost(None)
+        await until(lambda: not client.connections.open)
+        assert await PatientClient(client.node).ask(("GET", "a")) == [b"1"]
+
+    asyncio.run(scenario())
+
+
 def test_nothing_is_popped_or_read_for_a_client_that_has_left():
     async def scenario():
         connections = connections_of(node := LoopNode())

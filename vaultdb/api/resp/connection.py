@@ -161,6 +161,7 @@ class RedisConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         connections = self._connections
         self.transport = cast(asyncio.Transport, transport)
+        self._has_tls = transport.get_extra_info("ssl_object") is not None
         host, port, *_ = transport.get_extra_info("peername") or ("", 0)
         self._load = connections.counters.load.clients.connect(host)
         self._writer = RespWriter(self.transport, self._load)
@@ -195,11 +196,14 @@ class RedisConnection(asyncio.Protocol):
         blocking commands are stopped, and requests that only read are dropped.
         """
         dispatcher = self.dispatcher
-        if error is not None and not self._is_ending:
+        if isinstance(error, ConnectionError) and not (self._is_ending or self._has_tls):
             self._read_rest()
         self.is_lost = self._is_ending = dispatcher.session.has_left = True
         self.deadline_ns, dispatcher.is_write_paused = _NEVER, False
-        if not self._unparsed and not any(map(_may_write, dispatcher.waiting)):
+        if error is not None and not isinstance(error, OSError):  # A request has caused an internal error.
+            self._unparsed.clear()
+            dispatcher.waiting.clear()
+        elif not self._unparsed and not any(map(_may_write, dispatcher.waiting)):
             dispatcher.waiting.clear()
         dispatcher.stop_blocking()
         self._connections.monitors.pop(dispatcher.session.client_id, None)
@@ -211,8 +215,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _read_rest(self) -> None:
         """Take what the kernel has received. The transport stops reading as soon as a reply cannot be sent."""
-        socket = self.transport.get_extra_info("socket")
-        if socket is not None and self.transport.get_extra_info("ssl_object") is None:
+        if (socket := self.transport.get_extra_info("socket")) is not None:
             with contextlib.suppress(OSError):
                 while data := os.read(socket.fileno(), limits.MIB):
                     self._load.received_bytes += len(data)
@@ -361,7 +364,7 @@ class RedisConnection(asyncio.Protocol):
             self._parse_batch()
         except Exception as bug:  # noqa: BLE001  as in `data_received`, it ends only this connection
             logger("api.redis").error("closed a connection after an internal error", exc_info=bug)
-            self.transport.abort()
+            self.abort()
         self._update_state()
 
     def _protocol_error(self, reason: str) -> None:
@@ -407,6 +410,8 @@ class RedisConnection(asyncio.Protocol):
                 self._is_parse_deferred = True
                 loop_slices.defer(PIPELINE_JOB, self._resume_parsing)
         if self.is_lost or self.transport.is_closing():
+            if dispatcher.session.has_quit:
+                dispatcher.waiting.clear()
             if self.is_lost and not (dispatcher.is_busy or self._unparsed):
                 self._load.close()
                 self._connections.remove(self)

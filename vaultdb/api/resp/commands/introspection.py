@@ -84,7 +84,7 @@ def _info_entry(command: RedisCommand) -> Reply:
     flags = [simple_string("write" if command.writes else "readonly")] if uses_data else []
     flags += [simple_string("blocking")] if command.blocks else []
     flags += [simple_string("movablekeys")] if command.find_keys or _is_script(command) else []
-    categories = [simple_string(f"@{name}") for name in _categories(command)]
+    categories = [simple_string(f"@{command.group.replace('-', '')}")]
     return [command.name.encode(), command.arity, flags, *command.key_positions, categories, [], [], []]
 
 

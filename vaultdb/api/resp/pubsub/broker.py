@@ -120,7 +120,7 @@ class Subscriber:
 
         def release() -> None:
             self.push = push
-            for message in held:
+            for message in held if self.count else ():  # A refused subscriber would take them for replies.
                 push(message)
 
         return release
@@ -219,8 +219,8 @@ class PubSubBroker:
         """The number of subscriptions to keyspace notifications."""
         self.count_changes: Counter[bytes] = Counter()
         """The changes in each channel's number of subscribers that `on_change` has not taken yet."""
-        self._collections: dict[int, None] = {}
-        """The hashes of the keys that are known to be collections. The history does not give a deleted key's type."""
+        self._collections: dict[int, bool] = {}
+        """The hashes of the collections that records have reported. The history does not give a deleted key's type."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when subscriptions have changed."""
 
@@ -307,8 +307,8 @@ class PubSubBroker:
                 await loop_slices.checkpoint(_JOB)
                 if not key.startswith(MESSAGE_PREFIX):
                     if self.listeners:
-                        names = self._plain_events(key, value, has_expired=by in (TTL_EXPIRED, LEASE_ENDED))
-                        for name in () if key in recorded else names:
+                        has_expired = by in (TTL_EXPIRED, LEASE_ENDED)
+                        for name in self._plain_events(key, value, key in recorded, has_expired):
                             self._notify(revision, key, name)
                 elif value is None:
                     continue
@@ -322,18 +322,18 @@ class PubSubBroker:
                         self._notify(revision, *event)
             self._position = revision
 
-    def _plain_events(self, key: bytes, value: bytes | None, *, has_expired: bool) -> tuple[bytes, ...]:
+    def _plain_events(self, key: bytes, value: bytes | None, is_recorded: bool, has_expired: bool) -> list[bytes]:
         """Return the events that follow from a change alone, and remember whether the key is now a collection."""
-        collections = self._collections
-        was_collection = hash(key) in collections
-        collections.pop(hash(key), None)
-        if value is None:
-            return (_DELETED,) if not has_expired else (_EXPIRED,) if was_collection else (_DELETED, _EXPIRED)
-        if value.startswith(MARKER):
-            if len(collections) >= _KNOWN_COLLECTIONS_MAX:
-                self._collections = collections = dict.fromkeys([*collections][_KNOWN_COLLECTIONS_MAX // 2 :])
-            collections[hash(key)] = None
-        return (_SET,)
+        was_collection = self._collections.pop(hash(key), False)
+        if is_recorded:
+            if len(self._collections) >= _KNOWN_COLLECTIONS_MAX:
+                self._collections = dict.fromkeys([*self._collections][_KNOWN_COLLECTIONS_MAX // 2 :], True)
+            if value is not None and value.startswith(MARKER):
+                self._collections[hash(key)] = True
+            return []
+        if value is not None:
+            return [_SET]
+        return [_DELETED] if not has_expired else [_EXPIRED] if was_collection else [_DELETED, _EXPIRED]
 
     def _notify(self, revision: int, key: bytes, event: bytes) -> None:
         if self._notification_subscribers is None:
