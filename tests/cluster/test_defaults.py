@@ -191,6 +191,19 @@ def test_config_keys_refuses_invalid_requests(run: Run) -> None:
     assert "cannot load the CA certificate" in run("config", "keys").stderr
 
 
+def test_certificates_get_further_names_without_new_peer_keys(run: Run) -> None:
+    assert run("config", "init", "--secure").exit_code == 0
+    peer_keys = [Path("config/keys", name) for name in ("peers", "node0.peer-key")]
+    before = [path.read_text() for path in peer_keys]
+    names = ("--alt-name", "db.example.com", "--alt-name", "192.0.2.7")
+    assert run("config", "keys", "--certificates-only", *names).exit_code == 0
+    assert [path.read_text() for path in peer_keys] == before
+    command = ["openssl", "x509", "-noout", "-ext", "subjectAltName", "-in", "config/keys/node0.crt"]
+    assert "DNS:db.example.com, IP Address:192.0.2.7" in subprocess.check_output(command, text=True)
+    assert "without a port" in run("config", "keys", "--alt-name", "db:11000").stderr
+    assert "cannot be combined" in run("config", "keys", "--new-authority", *names).stderr
+
+
 def test_a_second_ca_is_trusted_alongside_the_first(run: Run) -> None:
     """Certificates from both authorities are valid during the changeover."""
     assert run("config", "init", "--secure").exit_code == 0

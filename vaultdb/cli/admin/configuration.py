@@ -15,6 +15,7 @@ from vaultdb.cluster import defaults
 from vaultdb.cluster.provisioning import template
 from vaultdb.config import Config
 from vaultdb.net import tokens
+from vaultdb.net.hosts import canonical
 from vaultdb.net.tls import CALLER, MONITOR
 from vaultdb.runtime.command_line import program
 
@@ -80,14 +81,33 @@ def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
         credentials.generate(config.load(path, environment={}))
 
 
+def _checked_hosts(_context: click.Context, _option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    try:
+        return tuple(map(canonical, values))
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+
+
 @configurations.command("keys")
 @cluster_options
 @click.argument("names", metavar="[NODE]...", nargs=-1)
 @click.option("--host", metavar="HOST", help="Host of a new NODE that is not in the configuration.")
 @click.option(
+    "--alt-name",
+    "alt_names",
+    metavar="HOST",
+    multiple=True,
+    callback=_checked_hosts,
+    help="Make the certificates valid for this name too, such as a load balancer's; repeatable.",
+)
+@click.option("--certificates-only", is_flag=True, help="Keep the peer keys, so that no node needs a restart.")
+@click.option(
     "--new-authority", is_flag=True, help="Only create a new certificate authority; the old ones remain trusted."
 )
-def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None, new_authority: bool) -> None:
+def make_keys(
+    options: ClusterOptions, names: tuple[str, ...], host: str | None, alt_names: tuple[str, ...],
+    certificates_only: bool, new_authority: bool,
+) -> None:  # fmt: skip
     """Create new certificates and keys for the given nodes (default: all) at the paths set in [security].
 
     NODE can also be `monitor` or `client`. docs/operating/security.md says how to switch to them while the cluster
@@ -101,13 +121,15 @@ def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None,
     if new_authority:
         if names:
             raise click.UsageError("--new-authority cannot be combined with NODE.")
+        if alt_names or certificates_only:
+            raise click.UsageError("--new-authority cannot be combined with --alt-name or --certificates-only.")
         path = _display_path(str(credentials.add_authority(loaded)))
         click.echo(
             f"Added a new certificate authority to {path}. Copy this file to every host and client before you create"
             " new keys."
         )
         return
-    credentials.generate(loaded, names, host)
+    credentials.generate(loaded, names, host, alt_names=alt_names, certificates_only=certificates_only)
     click.echo("Created new certificates and keys. Copy them to the same place on each host:")
     _print_copy_instructions(loaded, names, host)
 

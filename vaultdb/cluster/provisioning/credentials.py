@@ -25,11 +25,18 @@ all nodes (up to `RETIRED_MAX`).
 """
 
 
-def generate(config: Config, names: Sequence[str] = (), host: str | None = None) -> None:
+def generate(
+    config: Config,
+    names: Sequence[str] = (),
+    host: str | None = None,
+    *,
+    alt_names: Sequence[str] = (),
+    certificates_only: bool = False,
+) -> None:
     """Generate new certificates and keys for `names`, by default for every node, the monitor and the clients.
 
-    A CA is created if there is none. `host` is the host of a node that is not in the configuration. Raises
-    ConfigInvalid.
+    A CA is created if there is none. `host` is the host of a node that is not in the configuration. The certificates
+    are also valid for `alt_names`. With `certificates_only`, the peer keys stay as they are. Raises ConfigInvalid.
     """
     security = config.security
     for name in ("cert_file", "key_file", "ca_file", "peers_file"):
@@ -52,8 +59,9 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
     chosen = names or [*hosts]
     for name in chosen:
         cert_file, key_file = map(Path, security.cert_of(name))
-        authority.issue(cert_file, key_file, name, [hosts[name]])
-    _generate_peer_keys(config, [name for name in chosen if name in nodes])
+        authority.issue(cert_file, key_file, name, [hosts[name], *alt_names])
+    if not certificates_only:
+        _generate_peer_keys(config, [name for name in chosen if name in nodes])
 
 
 def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[str, Any]]) -> str:
