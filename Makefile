@@ -40,7 +40,8 @@ test-release: release-tools ## run the tests of packaging, third-party servers a
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
   redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev npm:npm go:golang-go \
   javac:default-jdk-headless ping:iputils-ping httpie:httpie
-RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 spin:spin
+RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 spin:spin \
+  curl:curl
 tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
@@ -53,6 +54,10 @@ release-tools: tools $(foreach name,extensions libraries lowest lowest-client so
 	@command -v weed >/dev/null || test -x $(VENV)/seaweedfs/bin/weed \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/seaweedfs --channel conda-forge seaweedfs=4.18 \
 	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
+	@test -x $(VENV)/kubernetes/bin/helm \
+	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/kubernetes --channel conda-forge \
+	    kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd \
+	  || echo "MISSING, so the Helm chart will NOT be tested: Kubernetes and Helm, or micromamba to install them"
 
 # Further environments for the website, third-party libraries, and the lowest versions that our packages allow.
 $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp

@@ -21,10 +21,17 @@ ELSEWHERE = {
         ("documentation/test_languages.py", "test_the_program_fails_over_and_increments_once"),
     ),
     "docker compose -f ": ("packaging/test_container.py", "test_the_services_match_the_configured_nodes"),
-    "hosts=vaultdb-0.": ("packaging/test_container.py", "test_the_stateful_set_matches_the_nodes"),
-    "vaultdb config keys --config production.toml\nkubectl ": (
+    **dict.fromkeys(
+        ("helm install ", "helm upgrade ", "kubectl delete pvc "),
+        ("packaging/test_kubernetes.py", "test_a_cluster_is_installed_heals_is_resized_and_upgraded"),
+    ),
+    "hosts=$(printf ": (
         "packaging/test_kubernetes.py",
-        "test_pods_start_renew_their_keys_and_are_restarted",
+        "test_own_keys_a_spare_the_archiver_refused_upgrades_and_a_rollback",
+    ),
+    **dict.fromkeys(
+        ("kubectl create secret ", "kubectl delete statefulset "),
+        ("packaging/test_kubernetes.py", "test_a_cluster_from_the_earlier_manifests_runs_and_is_taken_over"),
     ),
     "python3 -m venv ~/vaultdb": ("packaging/test_installed.py", "test_an_installed_package_works_end_to_end"),
     "sudo mv /var/lib/vaultdb/node4 ": (

@@ -1,0 +1,108 @@
+# docs/operating/kubernetes.md explains these values, and values.schema.json checks them.
+
+# The image that packaging/container/Dockerfile builds, with its registry and tag. It is required.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The number of voters: 1, 3, 5, 7 or 9. Change it with `helm upgrade`, never with `kubectl scale`.
+replicas: 5
+# The number of further pods, up to 3, that have all data and replace a voter that is unreachable for a minute.
+spares: 0
+
+# Whether the cluster uses TLS and tokens.
+secure: true
+# A Secret with your own keys. The chart never changes it. By default, the chart creates the Secret NAME-keys.
+existingSecret: ""
+# Further host names or addresses by which clients reach the cluster or the monitor, such as a load balancer's.
+extraNames: []
+
+# The NAME of the StatefulSet, with which the other names begin. By default, it is the release's name, followed by
+# "-vaultdb" unless it contains that word.
+fullnameOverride: ""
+# The host name of the first node is NAME-0.NAME, followed by this domain unless it is empty.
+domain: "{{ .Release.Namespace }}.svc"
+# The address on which the pods listen. Use "::" if they have only IPv6 addresses.
+listen: 0.0.0.0
+
+# The volume of each node. Kubernetes does not allow an upgrade to change these values.
+storage:
+  size: 20Gi
+  className: ""
+
+# The resources of each node. These requests fit on a laptop. In production, request a whole CPU and all the memory.
+resources:
+  requests: {cpu: 100m, memory: 256Mi}
+  limits: {memory: 2Gi}
+
+# The nodes are spread evenly over the machines. With 3, pods stay pending rather than give one machine a majority.
+minMachines: 1
+# These apply to all pods of the chart.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# These apply to the nodes, which a change restarts one at a time.
+podAnnotations: {}
+
+# The Service for clients, NAME-client.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# The settings of docs/operating/settings.md, by section. A change restarts the nodes one at a time.
+config:
+  cluster:
+    name: production
+    auto_rebuild: true
+    founding_timeout_ms: 3600000  # Pods can be slow to start, so a majority of empty nodes must not found a cluster.
+  raft:
+    heartbeat_ms: 100
+    election_timeout_min_ms: 500
+    election_timeout_max_ms: 1000
+  api:
+    cache_bytes: 1275068416  # All caches are scaled down to half of the memory limit.
+  storage:
+    block_cache_bytes: 536870912
+    memtable_bytes: 134217728
+    history_revisions: 1000000
+    history_bytes: 1073741824
+  supervisor:
+    stop_deadline_ms: 20000
+
+# How long a hook waits for the cluster. Keep it below Helm's --timeout, so that you see the reason for a failure.
+hookTimeoutSeconds: 270
+
+monitor:
+  # A Secret that is mounted at /etc/vaultdb/alerts, for the `…_file` settings of the receivers in `config.monitor`.
+  existingSecret: ""
+  # The size of the volume for the monitor's history.
+  storageSize: 1Gi
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
+archiver:
+  # The archiver runs if you set a location, such as s3://bucket/path, or a PersistentVolumeClaim to hold the archive.
+  location: ""
+  existingClaim: ""
+  # A Secret with the archiver's environment variables, such as AWS_ACCESS_KEY_ID.
+  existingSecret: ""
+  # A ServiceAccount for the archiver, if your cloud grants access to the bucket in that way.
+  serviceAccountName: ""
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 2Gi}
+
+# A PodMonitor and a PrometheusRule with the alert rules, for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects both.
+  labels: {}
+  # The rules cover all clusters that a Prometheus scrapes, so only one release needs them.
+  rules: true
+
+networkPolicy:
+  enabled: false
+  # The NetworkPolicy peers that may reach the client ports and the monitor. By default, these are the namespace's pods.
+  clients:
+    - podSelector: {}
