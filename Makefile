@@ -46,7 +46,7 @@ tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
-release-tools: tools $(foreach name,extensions libraries lowest lowest-client software,$(VENV)/$(name)/stamp)
+release-tools: tools $(foreach name,extensions libraries lowest lowest-client software redis-py,$(VENV)/$(name)/stamp)
 	@packaging/install_tools.sh $(RELEASE_PACKAGES)
 	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
@@ -71,6 +71,15 @@ $(VENV)/software/stamp: requirements/software.lock $(VENV)/dev.stamp
 	PYENV_VERSION=3.12 python3.12 -m venv $(@D) || { rm -rf $(@D) \
 	  && micromamba create --quiet --yes --prefix $(abspath $(@D)) --channel conda-forge python=3.12 pip; }
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	touch $@
+
+# redis-py's own tests, from the source distribution of the locked version.
+$(VENV)/redis-py/stamp: $(VENV)/libraries/stamp
+	rm -rf $(@D) && mkdir $(@D)
+	sed -n '/^redis==/,/[^\\]$$/p' requirements/libraries.lock > $(@D)/redis.lock
+	$(VENV)/libraries/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-build-isolation \
+	  --no-binary redis --require-hashes -r $(@D)/redis.lock --dest $(@D)
+	tar -xzf $(@D)/redis-*.tar.gz -C $(@D) --strip-components 1
 	touch $@
 
 TYPESCRIPT = tests/clients/typescript/package.json tests/clients/typescript/package-lock.json

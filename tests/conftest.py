@@ -50,6 +50,7 @@ _RELEASE_TESTS = (
     # Third-party servers and libraries.
     "tests/api/http/test_flask_libraries.py",
     "tests/api/resp/test_libraries.py",
+    "tests/api/resp/test_redis_py_suite.py",
     "tests/api/resp/test_import.py",
     "tests/documentation/test_languages.py",
     "tests/system/test_proxies.py",

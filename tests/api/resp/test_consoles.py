@@ -239,7 +239,7 @@ def test_subcommands_have_their_number_of_arguments() -> None:
         ("mset", -3, (1, -1, 2)),
         ("mget", -2, (1, -1, 1)),
         ("copy", -3, (1, 2, 1)),
-        ("object", -3, (2, 2, 1)),
+        ("object", -2, (2, 2, 1)),
         ("eval", -3, (0, 0, 0)),
         ("client", -2, (0, 0, 0)),
         ("vault.get", -3, (2, -1, 1)),

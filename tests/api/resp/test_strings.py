@@ -148,5 +148,6 @@ def test_memory_usage_checks_its_option(run):
     async def scenario(client):
         lines = "SET k v; MEMORY USAGE k SAMPLES 0; MEMORY USAGE k SAMPLES; MEMORY USAGE k OTHER 1"
         assert await ask(client, lines) == [b"OK", 2, "-ERR syntax error", "-ERR syntax error"]
+        assert (await client.ask("MEMORY", "STATS")).startswith("-ERR unknown subcommand 'STATS'")
 
     run(scenario)

@@ -2,7 +2,7 @@
 
 import sys
 
-from pottery import NextID, RedisCounter, RedisDeque, RedisDict, RedisList, RedisSet, Redlock
+from pottery import BloomFilter, NextID, RedisCounter, RedisDeque, RedisDict, RedisList, RedisSet, Redlock
 from redis import Redis
 
 client = Redis(port=int(sys.argv[1]))
@@ -25,3 +25,5 @@ orders, recent = RedisList([1, 2, 3], redis=client, key="list"), RedisDeque("abc
 orders.insert(1, 9)
 recent.append("d")
 print(list(orders), list(recent), sorted(RedisSet("abca", redis=client, key="set")))
+seen = BloomFilter(["a", "b"], num_elements=100, false_positives=0.01, redis=client, key="seen")
+print("a" in seen, "c" in seen, len(seen))

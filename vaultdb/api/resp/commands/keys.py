@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Subcommands
@@ -124,6 +125,8 @@ _OBJECT = Subcommands(
     },
 )
 _MEMORY = Subcommands("memory", {"USAGE key [SAMPLES count]": _memory_usage})
+_MAY_LACK_KEY: dict[str, Any] = {"arity": -2, "plan": lambda _: None}
+"""With these options, a subcommand such as MEMORY STATS is refused as unknown, and not for its lack of a key."""
 
 COMMANDS = (
     KeyCommand("del key+", "Delete keys", _del, group="generic", writes=True, plan=_plan_del),
@@ -132,8 +135,8 @@ COMMANDS = (
     KeyCommand("touch key+", "Count the given keys that exist", _exists, group="generic", plan=_plan_exists),
     KeyCommand("type key", "Get the type of a value", _type, group="generic"),
     KeyCommand("object", "Get the encoding that Redis would use for a value",
-        _OBJECT, group="generic", subcommands=_OBJECT),
-    KeyCommand("memory", "Get the size of a key", _MEMORY, group="server", subcommands=_MEMORY),
+        _OBJECT, group="generic", subcommands=_OBJECT, **_MAY_LACK_KEY),
+    KeyCommand("memory", "Get the size of a key", _MEMORY, group="server", subcommands=_MEMORY, **_MAY_LACK_KEY),
     KeyCommand("rename key newkey", "Rename a key", _rename, group="generic", writes=True),
     KeyCommand("renamenx key newkey", "Rename a key if the new name does not exist",
         _renamenx, group="generic", writes=True),
