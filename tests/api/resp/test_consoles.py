@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -12,7 +13,9 @@ from tests.api.resp.test_dispatcher import Client, scenario
 from tests.api.resp.test_pubsub import subscribed
 from tests.api.resp.wire import encoded, replies_of
 from tests.processes import PATIENCE_S
+from vaultdb import limits
 from vaultdb.api.resp.commands import COMMANDS, server
+from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.errors import InsufficientStorage
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
@@ -91,27 +94,43 @@ def test_subscribers_of_all_nodes_are_counted() -> None:
             ((_, found),) = await client.ask(("PUBSUB", subcommand, "news"))
             return int(found)
 
-        node.is_paused = True
-        assert await one.ask(("SUBSCRIBE", "news")) == []
-        assert await client.ask(("PUBLISH", "news", "early")) == []
-        node.is_paused = False
-        node.release()
-        await turns()
-        assert replies_of(one.client.received)[0] == [b"subscribe", b"news", 1]
+        async def with_delayed_writes(*request: str) -> list[Any]:
+            with mock.patch.object(node, "propose") as propose:
+                assert await one.ask(request) == []
+            node.propose(*propose.call_args.args)
+            await turns()
+            return replies_of(one.client.received)
+
+        assert await with_delayed_writes("SUBSCRIBE", "news") == [[b"subscribe", b"news", 1]]
         assert await count() == 1
         await subscribed(other, "SUBSCRIBE", "news")
         await subscribed(other, "SSUBSCRIBE", "news")
         assert (await count(), await count("SHARDNUMSUB")) == (2, 1)
         assert (await client.ask(("MULTI",), ("PUBSUB", "NUMSUB", "news"), ("EXEC",)))[-1] == [[b"news", 2]]
-        node.is_paused = True
-        assert await one.ask(("UNSUBSCRIBE",)) == []
-        node.is_paused = False
-        node.release()
+        assert await with_delayed_writes("UNSUBSCRIBE") == [[b"unsubscribe", b"news", 0]]
         assert await count() == 1
         other.protocol.connection_lost(None)
         assert (await count(), await count("SHARDNUMSUB")) == (0, 0)
-        node.refusal = InsufficientStorage("the disk is full")
-        assert await one.ask(("SUBSCRIBE", "news"), ("PING",)) == ["-OOM the disk is full", b"PONG"]
+
+    scenario(run)
+
+
+def test_nobody_is_subscribed_without_being_counted(monkeypatch: Any) -> None:
+    monkeypatch.setattr(subscriber_counts, "_GIVE_UP_S", 3_600)
+
+    async def run() -> None:
+        connections = connections_of(node := LoopNode())
+        old, new = Client(node, connections), Client(node, connections)
+        await subscribed(old, "SUBSCRIBE", "news")
+        with mock.patch.object(limits, "VALUE_BYTES_MAX", 100):
+            refusal, pong = await new.ask(("SUBSCRIBE", "x" * 100), ("PING",))
+        assert ("size limit" in refusal, pong) == (True, b"PONG")
+        node.error_after_write = InsufficientStorage("the disk is full")
+        assert await new.ask(("SUBSCRIBE", "sport"), ("PING",)) == ["-OOM the disk is full", b"PONG"]
+        assert not old.client.is_closed
+        monkeypatch.setattr(subscriber_counts, "_GIVE_UP_S", 0)
+        await new.ask(("PUBSUB", "NUMSUB"))
+        assert old.client.is_closed
 
     scenario(run)
 

@@ -53,12 +53,20 @@ def test_a_monitor_needs_to_read_everything_and_sees_no_secrets():
         monitor.client.received, token = b"", ports.secrets["app"]
         lines = [
             f"AUTH {token}", f"HELLO 2 AUTH app {token}", f"CONFIG SET requirepass {token}", token,
+            f"SENTINEL SET local auth-pass {token}",
             f"VAULT.PUT a 1 LEASE {token}", f"VAULT.ONCE {token} 1 1 VAULT.LEASE KEEP {token}",
         ]  # fmt: skip
         await ask(client, *lines)
         await ask(PatientClient(ports, client.connections), "GET anonymous")
         shown = seen(monitor)
-        assert [line.split('"')[1] for line in shown] == ["AUTH", "HELLO", "CONFIG", "VAULT.PUT", "VAULT.ONCE"]
+        assert [line.split('"')[1] for line in shown] == [
+            "AUTH",
+            "HELLO",
+            "CONFIG",
+            "SENTINEL",
+            "VAULT.PUT",
+            "VAULT.ONCE",
+        ]
         assert token not in str(shown)
         await ports.root.revoke_token("reader")
         await ask(client, "SET a 1")

@@ -20,8 +20,9 @@ from vaultdb import limits
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.api.resp.pubsub import subscriber_counts
-from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, record_message
+from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
+from vaultdb.wire.codec import pack
 
 run = test_execution.run
 
@@ -122,7 +123,9 @@ def test_a_token_sends_events_only_for_its_keys(run):
         await listen(listener)
         await ask(writer, "RPUSH a/l 1", "EVAL \"redis.call('RPOPLPUSH', 'a/l', 'b/l')\" 0")
         assert sorted(await events(listener, root)) == ["a/l:del", "a/l:rpop", "a/l:rpush", "b/l:lpush"]
-        for record in record_message(b"", [b"other"], [(b"other", "del")])[1], b"invalid":
+        forged = [[keys, [[b"a/x", "del"]]] for keys in ({b"a/x": b"other"}, {b"a/x": 1})]
+        forged += [[b"other"], [[0, "del"]]], [[b"a/x"], [[1, "del"]]], [[b"a/x"], [[2**63, "del"]]]
+        for record in *map(pack, forged), b"invalid":
             assert await writer.ask(("SET", limits.MESSAGE_PREFIX + b"a/" + RECORD_SUFFIX, record)) == [b"OK"]
         assert await events(listener, root) == []
         await ask(listener, "RESET")

@@ -49,7 +49,7 @@ def report(monitors: dict[int, Monitor], database: int, address: str, request: R
 
 def _without_secrets(request: RespRequest) -> RespRequest:
     name = request[0].upper() if request else b""
-    if name in _SECRET_COMMANDS:
+    if name in _SECRET_COMMANDS or (name == b"SENTINEL" and b"".join(request[1:2]).upper() in (b"SET", b"CONFIG")):
         return [request[0], *[_REDACTED] * (len(request) - 1)]
     if (count := _WRAPPER_WORDS.get(name)) is not None:
         inner = request[count:]

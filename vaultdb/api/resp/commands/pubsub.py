@@ -77,7 +77,7 @@ async def _subscribe(kind: str, _: Node, session: RedisSession, arguments: Argum
         if not SENTINEL_CHANNELS.issuperset(names):
             is_listener = any(name.startswith(NOTIFICATION_PREFIX) for name in names)
             await session.server.subscriber_counts.announce(is_listener=is_listener)
-    except Rejected:
+    except (Rejected, LimitExceeded):
         for name in new:
             subscriber.unsubscribe(name, is_pattern=kind == _PATTERN)
         if not subscriber.count:

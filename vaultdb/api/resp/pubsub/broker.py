@@ -258,6 +258,12 @@ class PubSubBroker:
             self._reader.cancel()
             self._reader = None
 
+    def disconnect_counted(self) -> None:
+        """Disconnect the subscribers that PUBSUB NUMSUB counts."""
+        for subscriber in list(self._subscribers):
+            if not SENTINEL_CHANNELS.issuperset(subscriber.channels):
+                subscriber.disconnect()
+
     def subscriptions_changed(self) -> None:
         """Clear the cached matches and call `on_change`."""
         self._matches.clear()

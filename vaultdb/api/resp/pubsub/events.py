@@ -15,6 +15,8 @@ from functools import partial
 from itertools import starmap, takewhile
 from typing import Any
 
+import msgspec
+
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.plans import CommandPlan
@@ -25,12 +27,14 @@ from vaultdb.btree.collection import Collection
 from vaultdb.errors import TooLarge
 from vaultdb.kv import commands
 from vaultdb.kv.store import is_collection
-from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.codec import pack
 
 Event = tuple[bytes, str]
 """A key, and the name of what happened to it."""
 
 RECORD_SUFFIX = b"\x00events\x00"
+_RECORD = msgspec.msgpack.Decoder(tuple[list[bytes], list[tuple[int, str]]])
+"""A record has the keys that it covers, and their events, each with the position of its key."""
 _SCOPE_BYTES_MAX = limits.KEY_BYTES_MAX - len(limits.MESSAGE_PREFIX + RECORD_SUFFIX)
 _NAMES = {
     command: event
@@ -201,8 +205,8 @@ def record_message(scope: bytes, keys: Sequence[bytes], events: Iterable[Event])
 def parse_record(message_key: bytes, record: bytes) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
     """Return the keys of a record and their events. Clients can write the message too, so it may be invalid."""
     scope = message_key[len(limits.MESSAGE_PREFIX) : -len(RECORD_SUFFIX)]
-    with suppress(Exception):
-        keys, events = unpack(record)
+    with suppress(msgspec.DecodeError, UnicodeError, IndexError):
+        keys, events = _RECORD.decode(record)
         if all(key.startswith(scope) and len(key) <= limits.KEY_BYTES_MAX for key in keys):
             return keys, [(keys[number], name.encode()) for number, name in events]
     return [], []

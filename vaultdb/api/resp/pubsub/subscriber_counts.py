@@ -21,6 +21,7 @@ from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.pubsub.notifier import LISTENERS_KEY, Notifier
+from vaultdb.api.resp.replies import LimitExceeded
 from vaultdb.errors import Rejected, Unavailable, VaultError
 from vaultdb.kv import commands
 from vaultdb.wire.codec import pack, unpack
@@ -31,7 +32,11 @@ _LISTENERS = -1
 """Stands for LISTENERS_KEY among the groups."""
 _TTL_MS = 60_000
 _RENEWAL_S = 20
+_GIVE_UP_S = 45
+"""Subscribers are disconnected if their counts have not been renewed for this long, because those will soon expire."""
 _RETRY_S = 1.0
+_ENTRY_BYTES = 8
+"""The most that the count of a channel takes besides its name."""
 _ANNOUNCEMENT_S = 0.3
 """The time within which every node notices LISTENERS_KEY. It exceeds the longest interval between two sweeps."""
 
@@ -48,6 +53,7 @@ class SubscriberCounts:
         self._broker = broker
         self._notifier = notifier
         self._groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
+        self._sizes_bytes: Counter[int] = Counter()
         self._unstored: set[int] = set()
         self._announced_s: float | None = None
         """The time by which all nodes know that this one has listeners, or None if it has not told them."""
@@ -78,7 +84,11 @@ class SubscriberCounts:
         return await waiter
 
     async def announce(self, *, is_listener: bool) -> None:
-        """Wait until all nodes count a new subscriber and, if it `is_listener`, send it events. Raises Rejected."""
+        """Wait until all nodes count a new subscriber and, if it `is_listener`, send it events. Raises Rejected or
+        LimitExceeded, after which the caller must remove the new subscriptions at once.
+        """
+        if max(self._sizes_bytes.values(), default=0) > limits.VALUE_BYTES_MAX:
+            raise LimitExceeded("ERR the channels at this node have exceeded their size limit; use shorter names")
         if (error := await self.flush()) is not None:
             raise error if isinstance(error, Rejected) else Unavailable(f"the subscription was not stored: {error}")
         if is_listener and self._announced_s is not None:
@@ -92,8 +102,10 @@ class SubscriberCounts:
         while self._broker.count_changes:
             channel, change = self._broker.count_changes.popitem()
             group = _group_of(channel)
-            if count := self._groups[group].pop(channel, 0) + change:
+            before = self._groups[group].pop(channel, 0)
+            if count := before + change:
                 self._groups[group][channel] = count
+            self._sizes_bytes[group] += (bool(count) - bool(before)) * (len(channel) + _ENTRY_BYTES)
             self._unstored.add(group)
         if not self._broker.listeners:
             self._announced_s = None
@@ -108,18 +120,24 @@ class SubscriberCounts:
         """Keep the stored counts up to date and renew their ttl, until this node has no subscribers."""
         loop = asyncio.get_running_loop()
         renewal_s = loop.time() + _RENEWAL_S
+        renewed_s = loop.time()
         while True:
             self._change.clear()
             if loop.time() >= renewal_s:
                 renewal_s = loop.time() + _RENEWAL_S
                 self._unstored.update(self._in_use())
             groups, waiters, self._unstored, self._waiters = [*self._unstored], self._waiters, set(), []
-            outcomes = await write_all(self._node, [*map(self._command, groups)]) if groups else []
+            writes = [write_all(self._node, [self._command(group)]) for group in groups]
+            outcomes = [(await write)[0] for write in writes]
             error = next((outcome for outcome in outcomes if isinstance(outcome, VaultError)), None)
             if error is not None:
                 self._unstored.update(groups)
-            elif _LISTENERS in groups and self._announced_s is None and self._broker.listeners:
-                self._announced_s = loop.time() + _ANNOUNCEMENT_S
+                if loop.time() > renewed_s + _GIVE_UP_S:
+                    self._broker.disconnect_counted()
+            else:
+                renewed_s = renewal_s - _RENEWAL_S
+                if _LISTENERS in groups and self._announced_s is None and self._broker.listeners:
+                    self._announced_s = loop.time() + _ANNOUNCEMENT_S
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(error)
