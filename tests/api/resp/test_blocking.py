@@ -87,6 +87,13 @@ async def test_a_push_at_any_moment_of_the_first_try_is_noticed() -> None:
         assert [[b"q", b"a"]] in await asyncio.gather(begun, second)
 
 
+@pytest.fixture
+def unregistered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keeps waiters from registering, however slow the machine is. test_progress.py covers those that do."""
+    monkeypatch.setattr("vaultdb.api.resp.blocking._REGISTER_S", 3_600)
+
+
+@pytest.mark.usefixtures("unregistered")
 @in_loop
 async def test_waiters_are_woken_in_order_and_only_as_many_as_there_are_elements() -> None:
     world = World()
