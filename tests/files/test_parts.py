@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,8 +12,11 @@ from tests.api.load.ports import with_ports
 from tests.api.resp.patient_client import PatientClient
 from vaultdb.api.resp.commands import importing
 from vaultdb.api.resp.txn.pages import PageLoader
+from vaultdb.errors import Unavailable
 from vaultdb.files import importer, sources
 from vaultdb.files.layout import ImportOptions
+from vaultdb.files.part_writer import MixedSink
+from vaultdb.files.records import PartRecord
 from vaultdb.kv import parts
 
 
@@ -47,6 +51,27 @@ def test_a_file_is_checked_before_anything_is_written(tmp_path, lines, fault):
     path.write_text("\n".join(json.dumps({"key": "k", **line}) for line in lines))
     faults = importer.check(sources.inspect(path, None, ImportOptions())).faults
     assert fault in faults[0].reason if fault else not faults
+
+
+def records_of_marked_string(tmp_path, **options):
+    path, marked = tmp_path / "keys.jsonl", parts.Part("string", 0, False, {parts.ELEMENTS: [b'{"a":"b"}']}, 0, True)
+    path.write_text(json.dumps({"key": "k", **json.loads(marked.packed())}))
+    return [*sources.inspect(path, None, ImportOptions(**options)).records()]
+
+
+def test_the_fields_of_a_marked_string_can_be_chosen_like_those_of_a_plain_value(tmp_path):
+    assert records_of_marked_string(tmp_path, values=("value",)) == [(1, "k", b'{"a":"b"}')]
+
+
+def test_only_marked_strings_can_be_imported_without_the_redis_port(tmp_path):
+    store, connect, warnings = Mock(), Mock(side_effect=Unavailable("no Redis port")), []
+    sink, group = MixedSink(store, connect, "run", warnings.append), records_of_marked_string(tmp_path)
+    for name in ("first", "second"):
+        sink.put(group, name)
+        store.put.assert_called_with([(1, "k", b'{"a":"b"}')], name)
+    assert len(warnings) == connect.call_count == 1
+    with pytest.raises(Unavailable):
+        sink.put([*group, PartRecord(2, "list", json.dumps(part()).encode())], "third")
 
 
 @pytest.mark.parametrize("database", [0, 3])

@@ -28,7 +28,7 @@ from vaultdb.files.records import (
     make_record,
     row_key,
 )
-from vaultdb.kv.parts import TYPE_FIELD
+from vaultdb.kv.parts import MARK_FIELD, TYPE_FIELD
 
 BASE64 = "value_base64"
 """The name of the JSON field or CSV column that holds binary values."""
@@ -134,8 +134,11 @@ def read(
             names = tuple(_name_in(fields, name) for name in keys) or (() if number_rows else ("key",))
             parts = [_text(fields, name) for name in names]
             key = join_key([*parts, row_key(count)] if number_rows else parts, separator)
+            is_reshaped = values or names != ("key",) or number_rows
+            if is_reshaped and MARK_FIELD in fields and "value" in fields:
+                fields = {name: text for name, text in fields.items() if name in _EXPORT_FIELDS}
             if TYPE_FIELD in fields:
-                if values or names != ("key",) or number_rows:
+                if is_reshaped:
                     raise ValueError("a collection cannot be imported with --key, --value or --number-rows")
                 record = make_record(location, prefix, key, b"")
                 is_export = True if is_export is None else is_export  # Only an export begins with a collection.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, NamedTuple, Protocol
 
-from vaultdb.errors import shown
+from vaultdb.errors import VaultError, shown
 from vaultdb.files.records import ImportRecord, PartRecord, UnreadableFile
 from vaultdb.files.redis_client import RedisRequest
 from vaultdb.files.store import TransferStore
@@ -28,17 +28,37 @@ class KeyPart(NamedTuple):
 class MixedSink:
     """A RecordSink that writes plain values over HTTP, and connects to the Redis port only if there are parts."""
 
-    def __init__(self, store: TransferStore, connect: Callable[[], Pipelined], run: str) -> None:
-        self._store, self._connect, self._run = store, cache(connect), run
+    def __init__(
+        self, store: TransferStore, connect: Callable[[], Pipelined], run: str, warn: Callable[[str], None]
+    ) -> None:
+        self._store, self._connect, self._run, self._warn = store, cache(connect), run, warn
+        self._drops_marks = False
+        """Whether marked strings are written as plain values, because the Redis port has not accepted them."""
 
     def put(self, group: Sequence[ImportRecord], name: str) -> int:
+        if self._drops_marks:
+            group = [*map(_without_mark, group)]
         if found := [KeyPart(one.key.encode(), one.value, one.more) for one in group if isinstance(one, PartRecord)]:
-            for part, reply in write(self._connect(), found, self._run, name, overwrite=True):
-                if reply != 1:
-                    raise UnreadableFile(f"the key {shown(part.key)} was refused: {reply}")
+            try:
+                for part, reply in write(self._connect(), found, self._run, name, overwrite=True):
+                    if reply != 1:
+                        raise UnreadableFile(f"the key {shown(part.key)} was refused: {reply}")
+            except VaultError as error:
+                if any(isinstance(_without_mark(one), PartRecord) for one in group):
+                    raise
+                self._warn(f"Strings that look like hashes are imported over HTTP, and become hashes. Cause: {error}")
+                self._drops_marks = True
+                return self.put(group, name)
             # If a key is repeated, its last record wins.
             group = [one for one in {one.key: one for one in group}.values() if not isinstance(one, PartRecord)]
         return self._store.put(group, name) if group else self._store.revision(found[-1].key.decode())
+
+
+def _without_mark(record: ImportRecord) -> ImportRecord:
+    """Return a marked string without a ttl as a plain value, and any other record unchanged."""
+    if isinstance(record, PartRecord) and (part := parts.parse(record.value)).is_marked and not part.ttl_ms:
+        return ImportRecord(record.location, record.key, part.sections[parts.ELEMENTS][0])
+    return record
 
 
 def write(

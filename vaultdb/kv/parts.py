@@ -19,7 +19,7 @@ from msgspec import MsgspecError, convert, json
 from vaultdb import limits
 
 TYPE_FIELD = "vaultdb_type"
-_MARK_FIELD = "redis_string"
+MARK_FIELD = "redis_string"
 ELEMENTS, COUNTERS, GROUPS, CONSUMERS, PENDING = "elements", "counters", "groups", "consumers", "pending"
 ROWS_MAX = 4_000
 BYTES_MAX = 256 * limits.KIB
@@ -48,7 +48,7 @@ class Part(NamedTuple):
         ttl = {"ttl_ms": self.ttl_ms} if self.ttl_ms else {}
         body = {name: to_json(rows) for name, rows in self.sections.items()}
         if self.is_marked:
-            body = {_MARK_FIELD: True} | (body if ttl else {"value": body[ELEMENTS][0]})
+            body = {MARK_FIELD: True} | (body if ttl else {"value": body[ELEMENTS][0]})
         return json.encode(head | ttl | body)
 
 
@@ -154,7 +154,7 @@ def parse(text: bytes, paced: Callable[[Iterable[Any]], Iterator[Any]] = iter) -
         kind = convert(fields.pop(TYPE_FIELD, ""), str)
         number, ttl_ms = _count(fields.pop("part", 0)), _count(fields.pop("ttl_ms", 0))
         more = convert(fields.pop("more", False), bool)
-        is_marked = kind == "string" and convert(fields.pop(_MARK_FIELD, False), bool)
+        is_marked = kind == "string" and convert(fields.pop(MARK_FIELD, False), bool)
         if kind == "string" and "value" in fields and ELEMENTS not in fields:
             fields[ELEMENTS] = [fields.pop("value")]
         if kind not in SHAPES:

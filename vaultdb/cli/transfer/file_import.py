@@ -112,9 +112,8 @@ def _write(
         with common.progress_bar(
             "import", checked.records - current.written, "rows", common.PROGRESS_ROWS_MIN
         ) as advance:
-            report["revision"] = importer.write(
-                source, checked, MixedSink(store, connect, current.name), current, advance
-            )
+            sink = MixedSink(store, connect, current.name, lambda text: click.echo(text, err=True))
+            report["revision"] = importer.write(source, checked, sink, current, advance)
     except (KeyboardInterrupt, SystemExit, VaultError, OSError) as error:
         click.echo(
             f"{current.written:,} of {checked.records:,} rows written. {_resume_advice(current, error)}", err=True
