@@ -17,6 +17,7 @@ from pathlib import Path
 from tests.packaging.kubernetes import network
 from tests.packaging.kubernetes.api import HOST, PORT, Api
 from tests.packaging.kubernetes.kubelet import TICK_S, Kubelet
+from vaultdb.cli.first_process import fork_if_pid_1
 from vaultdb.cluster.provisioning.authority import CertificateAuthority
 
 _CONTROLLERS = (
@@ -62,6 +63,7 @@ def _exit_with_thread(arguments: threading.ExceptHookArgs) -> None:
 
 
 def main(directory: Path) -> None:
+    fork_if_pid_1()  # A container cannot end until the orphans of its timed-out hooks and probes have been reaped.
     threading.excepthook = _exit_with_thread
     os.umask(0o022)
     os.chdir(directory)
