@@ -17,7 +17,7 @@ from vaultdb.errors import BadRequest
 
 ROUTES = {
     "/key": ('{"a": "\u00e9"}', 'a JSON object of keys and string values, such as {"price": "100.50"}'),
-    "/txn": ('{"then": [{"put": "a", "value": "\u00e9"}]}', "a JSON object whose fields are compare, then, else"),
+    "/txn": ('{"then": [{"put": "a", "value": "\u00e9"}]}', "a JSON object whose fields are compare, then, else, hold"),
     "/batch": ('{"operations": [{"put": "a", "value": "\u00e9"}]}', "a JSON object whose fields are operations"),
     "/key/n/increment": ('{"by": 2}', "a JSON object whose fields are by, min, max"),
     "/lease": ('{"ttl_ms": 5000}', "a JSON object whose fields are ttl_ms"),

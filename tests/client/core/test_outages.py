@@ -34,7 +34,7 @@ class FreezingCluster(Cluster):
 
 def frozen_consumer(stored_entries: int) -> tuple[Cluster, BaseConsumer[bytes]]:
     cluster = FreezingCluster(TxnReply(True, [stored_entries]))
-    client = SimpleNamespace(_calls=ClientCalls(cluster.executor, BYTES, timeout_s=30))
+    client = SimpleNamespace(_calls=ClientCalls(cluster.executor, BYTES, timeout_s=30), _current=lambda: None)
     consumer: BaseConsumer[bytes] = BaseConsumer(client, "t/", "risk", 3_600, None, "ann")
     consumer._lock, consumer._stored_revision = Lock(cluster.executor, "lease", 0, 3_600, None), 1
     consumer._move_to(0)

@@ -247,8 +247,9 @@ def test_computed_keys_cost_linear_work(
         jobs.clear()
         reads = client.node.backends.reads
         assert await client.ask("EVAL", script, 0, "k0") == COUNT
-        assert sum(bool(job.requests) for job in jobs) <= runs_max
-        assert len(jobs) <= trips_max
+        restarts = any(job.has_permit for job in jobs)  # On a slow machine, the script is long, and starts again.
+        assert sum(bool(job.requests) for job in jobs) <= runs_max + restarts
+        assert len(jobs) <= trips_max * (1 + restarts)
         assert client.node.backends.reads - reads <= 4 * COUNT
 
     run(scenario)

@@ -56,7 +56,6 @@ class ScriptJob(NamedTuple):
     hash_bytes_max: int = limits.VALUE_BYTES_MAX
     databases: Mapping[int, int] = {}
     """The database of each request that was not sent in database 0, by its position."""
-    read_bytes_max: int = limits.LARGE_TXN_BYTES_MAX
     scopes: Sequence[bytes] = ()
     """The prefixes of the keys whose events the commit must publish (pubsub/events.py)."""
 
