@@ -563,20 +563,23 @@ def contended(world: World) -> None:
         replies = send(world, requests)
     if not isinstance(replies, list) or not 0 < len(prices) <= ATTEMPTS_MAX:
         raise Mismatch(f"after {len(prices)} attempts, the node answers {replies!r}")
-    for revision in range(model.revision + 1, model.revision + len(prices) + 2):
-        if revision in prices:
-            _put_all(world, {price: prices[revision]})
+    last = model.revision + len(prices) + 1
+    (committed,) = set(range(model.revision + 1, last + 1)).difference(prices)
+    for revision in range(model.revision + 1, last + 1):
+        if revision in prices:  # The write before the commit may share its history record. Later ones may share one.
+            _put_all(world, {price: prices[revision]}, ends_step=revision == last or revision + 1 < committed)
         else:
             expect(replies[:2], [[model.keys[price].value], b"0"])
             _put_all(world, {target: value})
 
 
-def _put_all(world: World, values: dict[str, bytes]) -> None:
+def _put_all(world: World, values: dict[str, bytes], *, ends_step: bool = True) -> None:
     draft = world.model.draft()
     for key, value in values.items():
         draft.put(key, Item(value))
     world.model.commit(draft)
-    world.model.end_step()
+    if ends_step:
+        world.model.end_step()
 
 
 COSTLY_WRITES = (large_commit, contended)
