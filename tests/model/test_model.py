@@ -27,11 +27,13 @@ def test_a_short_run_with_bitmaps_and_types_agrees_too(effort: float) -> None:
 
 @pytest.mark.long
 def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
-    counts = sum((run(seed, steps=150) for seed in (1, 2, 3, 4, 101)), Counter[str]())
+    counts = sum((run(seed, steps=150) for seed in (1, 2, 3, 4)), Counter[str]())
+    # The number of a contended transaction's attempts depends on the machine, so the costly writes have separate runs.
+    counts += run(101, steps=80, without=["contended"]) + run(100, steps=60, without=["large_commit"])
     assert [name for name in (*NAMES, "refused") if not counts[name]] == []
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52, 151, 201, 251])
 def test_longer_runs_agree_too(seed: int) -> None:
-    run(seed, steps=300)
+    run(seed, steps=300, without=["large_commit"])

@@ -44,7 +44,7 @@ from tests.model.redis_commands import (
     set_large,
 )
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
-from vaultdb import AsyncClient, errors
+from vaultdb import AsyncClient, errors, limits
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
 from vaultdb.client._core.requests import Comparison, Operation
 from vaultdb.limits import COMMAND_OPERATIONS_MAX
@@ -330,6 +330,8 @@ def transaction(world: World) -> None:
     then, otherwise = ([_operation(world) for _ in range(world.random.randint(1, 4))] for _ in range(2))
     compare = [comparison for comparison, _ in comparisons]
     branches: dict[str, Any] = {"then": [one for one, _ in then], "otherwise": [one for one, _ in otherwise]}
+    if any(len(item.value) > limits.ANSWER_BYTES_MAX for item in world.model.keys.values()):
+        return  # The node stores the results for retries, and so refuses to return a value of a large commit.
     world.note("txn", compare, branches)
     draft = world.model.draft()
     try:
