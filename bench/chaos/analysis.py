@@ -20,11 +20,11 @@ from bench.harness.results import CampaignResult
 from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
-_RATE_MIN = 100
+_RATE_MIN = 60
 """The minimum number of operations per second in a valid run. Operations on hot keys and the puts of the quote feed do
 not count, because they come from separate loads.
 """
-_KIND_RATE_MIN = 0.05
+_KIND_RATE_MIN = 0.02
 """The minimum number of operations of each kind per second in a valid run."""
 _FAULT_RATE_MIN = 0.05
 """The minimum number of faults per second in a valid run."""

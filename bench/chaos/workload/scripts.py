@@ -35,7 +35,7 @@ for at = 2 + ARGV[1], #KEYS, 1000 do redis.call('EXISTS', unpack(KEYS, at, math.
 """
 _MISSING = tuple(f"{UNMODELLED_PREFIX}missing/{number:040}" for number in range(COMMAND_OPERATIONS_MAX))
 _CLIENTS = (FEED, FEED, SMALL, SMALL, LARGE)
-_INTERVALS_S = {FEED: 0.1, SMALL: 0.5, LARGE: 6.0}
+_INTERVALS_S = {FEED: 0.2, SMALL: 1.0, LARGE: 20.0}
 """The mean pause of each kind of client."""
 _LARGE_TIMEOUT_S = 20.0
 _FINISH_TIMEOUT_S = 120.0
