@@ -70,6 +70,7 @@ def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["http", "native"])
+@pytest.mark.timeout(1_500)
 def test_twenty_thousand_increments_while_leaders_die_one_after_the_other(cluster: LocalCluster, way: str) -> None:
     with (
         losing(cluster, way, 0.05) as (nodes, droppers),
