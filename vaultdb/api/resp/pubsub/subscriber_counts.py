@@ -56,7 +56,7 @@ class SubscriberCounts:
         self._sizes_bytes: Counter[int] = Counter()
         self._unstored: set[int] = set()
         self._announced_s: float | None = None
-        """The time by which all nodes know that this one has listeners, or None if it has not told them."""
+        """The time by which all nodes know that this one has listeners, or None if it has not said so."""
         self._waiters: list[asyncio.Future[VaultError | None]] = []
         self._change = asyncio.Event()
         self._task: asyncio.Task[None] | None = None

@@ -240,7 +240,7 @@ class _RunnerSlot:
             self._connection = None
 
     def replace(self) -> None:
-        """Drop the pending jobs, and kill the runner, whatever it is doing."""
+        """Drop the pending jobs, and kill the runner even if it is busy."""
         self._pending.clear()
         self._is_replaced = True
         if self._connection is not None:
