@@ -48,7 +48,7 @@ class Node:
 
     def entry(self, *requests: Any, at: int = 0) -> list[list[Any]]:
         self.machine.begin(self.machine.applied_index + 1, at)
-        results = self.machine.apply(as_decoded(requests))
+        results: list[list[Any]] = [[*result] for result in self.machine.apply(as_decoded(requests))]
         self.machine.write()
         return results
 

@@ -120,7 +120,7 @@ def test_only_the_origin_executes_gets_and_all_replicas_still_agree(monkeypatch:
         fill(node, 1, b"1".zfill(100))
         node.machine.begin(2, 0)
     read, too_much, refused, deleted = origin.machine.apply(requests)
-    assert read == [1, DONE, 1, 0, [True, [[b"1".zfill(100), 1]]], False]
+    assert read == (1, DONE, 1, 0, [True, [[b"1".zfill(100), 1]]], False)
     assert (codes([too_much, deleted]), refused[1]) == (["too_much_at_once", ""], REFUSED)
     assert other.machine.apply(requests, is_origin=False) == [deleted]
     assert codes(released.machine.apply(requests, is_origin=False)[3:]) == ["too_much_at_once"], "as on older nodes"
@@ -187,7 +187,7 @@ def test_the_budget_does_not_depend_on_how_entries_are_batched(node: Node, monke
     lazy.begin(2, 0)
     results = node.entry(*requests)
     assert FAILED in [result[1] for result in results]
-    assert lazy.apply(as_decoded(requests)) == results
+    assert as_decoded(lazy.apply(as_decoded(requests))) == results
 
 
 def test_values_of_a_large_delete_are_not_in_memory_at_once(node: Node) -> None:

@@ -23,7 +23,7 @@ def apply_one(replica: StateMachine, *pairs: Any, stamp_ms: int = 0) -> list[lis
     replica.begin(replica.applied_index + 1, stamp_ms)
     results = replica.apply(as_decoded(list(pairs)))
     replica.write()
-    return results
+    return [[*result] for result in results]
 
 
 def test_put_sets_all_keys_under_one_revision() -> None:
@@ -259,7 +259,7 @@ def test_two_replicas_and_the_model_agree(entries: list[tuple[int, list[Any]]], 
         expected = [[number, *model.apply(command)] for number, command in enumerate(entry_commands)]
         for replica in (eager, lazy):
             replica.begin(index, stamp_ms)
-            assert replica.apply(as_decoded(requests)) == expected
+            assert as_decoded(replica.apply(as_decoded(requests))) == expected
         eager.write()
         if writes:
             lazy.write()

@@ -135,7 +135,7 @@ class Replica:
         for index in range(self.machine.applied_index + 1, len(log) + 1):
             stamp, requests = log[index - 1]
             self.machine.begin(index, stamp)
-            assert self.machine.apply(as_decoded(requests)) == results[index - 1], f"entry {index}"
+            assert [*map(list, self.machine.apply(as_decoded(requests)))] == results[index - 1], f"entry {index}"
 
     def crash(self) -> None:
         self.machine = StateMachine(self.store)
@@ -187,7 +187,7 @@ class Replicas(RuleBasedStateMachine):
         self.log.append((stamp, requests))
         machine = self.eager.machine
         machine.begin(len(self.log), stamp)
-        results = machine.apply(as_decoded(requests))
+        results = [[*result] for result in machine.apply(as_decoded(requests))]
         machine.write()
         self.results.append(results)
         if self.expires_at_once:

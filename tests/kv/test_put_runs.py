@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.kv.node import FINGERPRINT, Node, as_decoded, by_session
+from tests.kv.node import FINGERPRINT, Node, by_session
 from vaultdb import limits
-from vaultdb.kv import commands
+from vaultdb.kv import commands, machine
 from vaultdb.kv.machine import DONE, FAILED, REFUSED
 from vaultdb.kv.put_runs import PutRun, group_put_runs
 
@@ -37,7 +38,7 @@ ITEMS = st.one_of(
 
 
 def one_by_one(requests: list[Any]) -> list[Any]:
-    parts = [[*map(list, part.as_requests())] if type(part) is PutRun else [part] for part in group_put_runs(requests)]
+    parts = [part.requests if type(part) is PutRun else [part] for part in group_put_runs(requests)]
     return [item for part in parts for item in part]
 
 
@@ -50,10 +51,11 @@ def test_a_run_ends_at_any_other_kind_of_request() -> None:
     def put(number: int, session: bytes = b"S", lowest: int = 1) -> list[Any]:
         return [7, PUT, by_session(session, number, lowest)]
 
-    other = [8, PUT]
+    other = [8, [commands.DELETE, [b"k"]]]
     requests = [put(1), put(2), put(4), put(5), put(6, lowest=2), put(7, lowest=2), put(8, b"T", 2), other, put(9)]
+    requests += [[8, PUT], [9, PUT], [10, [commands.APPEND, b"t", b"v", 0]], put(10)]
     parts = [len(part.requests) if type(part) is PutRun else part for part in group_put_runs(requests)]
-    assert parts == [2, 2, 2, 1, other, 1]
+    assert parts == [2, 2, 2, 1, other, 1, 2, 1, 1]
 
 
 @pytest.mark.parametrize("path", PATHS)
@@ -66,6 +68,8 @@ def test_a_put_in_a_run_is_validated_like_a_single_put(path: tuple[int, ...]) ->
             requests = [[number, PUT, by_session(b"S", number)] for number in (3, 4, 5, 6, 7)]
             requests[at] = changed(requests[at], path, part)
             check_together(requests)
+            if path[:1] != (2,):
+                check_together([request[:2] if type(request) is list else request for request in requests])
 
 
 def check_together(requests: list[Any]) -> None:
@@ -74,10 +78,8 @@ def check_together(requests: list[Any]) -> None:
     for node in (together, alone):
         node.do(commands.session_open(b"S", 80_000))
     results = together.entry(*requests)
-    alone.restart()  # Without the cached session, the machine looks up each sequence number.
-    alone.machine.begin(alone.machine.applied_index + 1, 0)
-    assert [result for request in requests for result in alone.machine.apply(as_decoded([request]))] == results
-    alone.machine.write()
+    with mock.patch.object(machine, "group_put_runs", list):
+        assert alone.entry(*requests) == results
     assert alone.store.__dict__ == together.store.__dict__
 
 

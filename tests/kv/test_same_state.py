@@ -120,7 +120,7 @@ def sum_of(seed: int) -> str:
     for index in range(2, 400):
         clock_ms += log.random.choice([0, 0, 1, 1, 10, 300, 20_000])
         machine.begin(index, clock_ms)
-        summed.update(repr([without_message(result) for result in machine.apply(log.entry())]).encode())
+        summed.update(repr([without_message([*result]) for result in machine.apply(log.entry())]).encode())
         if index % 3 == 0:
             machine.write()
     machine.write()

@@ -152,7 +152,7 @@ def test_a_run_of_appends_has_the_effect_of_single_ones(
     requests = [[n, odd if n == 3 else ONE, by_session(b"S", n)][: 2 + (n in in_session)] for n in range(1, 7)]
     for _ in range(2):  # In the second round, the requests in a session are retries.
         with monkeypatch.context() as patch:
-            patch.setattr(machine, "group_put_runs", iter)
+            patch.setattr(machine, "group_put_runs", list)
             wanted = alone.entry(*requests)
         assert together.entry(*requests) == wanted
         assert alone.store.__dict__ == together.store.__dict__

@@ -200,7 +200,7 @@ def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: P
     applier = Applier(machine, 0, StorageCounters())
     payloads = [entry(commands.put([(b"k", b"%d" % number)]), request=number) for number in (1, 2)]
     applier.apply(1, payloads[:1])
-    assert applier.write() == {1: [[1, DONE, 1, 1]]}
+    assert applier.write() == {1: [(1, DONE, 1, 1)]}
     engine.refuses = True
     applier.apply(2, payloads[1:])
     with pytest.raises(IoFailed):
@@ -209,7 +209,7 @@ def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: P
     assert applier.write() is None
     engine.refuses = False
     applier.apply(1, payloads)
-    assert applier.write() == {1: [[2, DONE, 2, 1]]}
+    assert applier.write() == {1: [(2, DONE, 2, 1)]}
     assert engine.read([b"k"]) == [(b"2", 2)]
     engine.close()
 

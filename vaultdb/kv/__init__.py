@@ -10,7 +10,8 @@ Start with `machine`, which applies committed entries. The other modules are its
     pages, page_table             the stored form of collections, and the ownership and removal of their pages
     pieces                        large transactions, which are replicated in several commands
     leases, deadlines, expiry     keys with a limited lifetime
-    deduplication, sessions       exactly-once writes; `put_runs` is their fast path
+    deduplication, sessions       exactly-once writes
+    put_runs                      consecutive puts or appends, which are executed together
     turns, waiters                the order in which competing transactions and blocked pops are served
     budget                        limits on the work of all commands of one entry
     state, write_buffer, rows     the stored state, the changes not yet written, and the formats of bookkeeping rows

@@ -36,19 +36,24 @@ class DeadlineIndex:
         self._state = state
         self._first_rows: dict[bytes, bytes] = {}
         self._stale_kinds: set[bytes] = set()
+        self._next_due_ms: int | None = None
+        """The cached result of `next_due_ms`, or None if the first rows may have changed."""
         self.reload()
 
     def reload(self) -> None:
         """Discard the cache, because the stored deadlines were changed without going through this object."""
         self._first_rows = {kind: rows.expiry(kind, 0, b"") for kind in _KINDS}
         self._stale_kinds = set(_KINDS)
+        self._next_due_ms = None
 
     @property
     def next_due_ms(self) -> int:
         """The earliest deadline of any kind, or 0 if there is none."""
-        while self._stale_kinds:
-            self._refresh_first_row(self._stale_kinds.pop())
-        return min(map(_deadline_ms, self._first_rows.values()), default=0)
+        if self._next_due_ms is None:
+            while self._stale_kinds:
+                self._refresh_first_row(self._stale_kinds.pop())
+            self._next_due_ms = min(map(_deadline_ms, self._first_rows.values()), default=0)
+        return self._next_due_ms
 
     def has(self, kind: bytes) -> bool:
         return kind in self._first_rows
@@ -57,13 +62,15 @@ class DeadlineIndex:
         """Add a deadline. `note` is stored with it, and returned in its DeadlineEntry."""
         row = rows.expiry(kind, deadline_ms, name)
         self._state.set_row(row, note)
-        self._first_rows[kind] = min(self._first_rows.get(kind, row), row)
+        if row <= self._first_rows.get(kind, row):
+            self._first_rows[kind], self._next_due_ms = row, None
 
     def remove(self, kind: bytes, deadline_ms: int, name: bytes) -> None:
         row = rows.expiry(kind, deadline_ms, name)
         self._state.set_row(row, None)
         if row <= self._first_rows.get(kind, row):
             self._stale_kinds.add(kind)
+            self._next_due_ms = None
 
     def due(self, limit: int, kinds: tuple[bytes, ...] = _LIFETIMES) -> list[DeadlineEntry]:
         """Return the first `limit` entries of these kinds whose deadline has passed, earliest first."""
@@ -84,7 +91,7 @@ class DeadlineIndex:
         start = self._first_rows.get(kind, rows.expiry(kind, 0, b""))
         found = self._state.rows_in(start, rows.expiry(kind, until_ms + 1, b""), limit)
         if found:
-            self._first_rows[kind] = found[0][0]
+            self._first_rows[kind], self._next_due_ms = found[0][0], None
         return [_parse_entry(kind, key, note) for key, note in found]
 
     def _refresh_first_row(self, kind: bytes) -> None:

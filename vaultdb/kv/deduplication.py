@@ -31,7 +31,7 @@ from vaultdb.kv.failures import (
 from vaultdb.kv.put_runs import BY_SESSION, PutRun
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState
-from vaultdb.kv.store import FAILED
+from vaultdb.kv.store import FAILED, FullResult
 
 BY_KEY = 0
 
@@ -100,17 +100,18 @@ class Deduplicator:
         prefix = self._sessions.reserve(run.session, run.sequence, end, run.lowest)
         return None if prefix is None else rows.numbered_keys(prefix, range(run.sequence, end))
 
-    def store(self, dedup_key: DedupKey, outcome: int, revision: int, count: int, body: Any) -> None:
+    def store(self, dedup_key: DedupKey, result: FullResult) -> None:
         """Store a result for `find` to return. Nothing is stored if the command itself closed its session."""
-        if outcome == FAILED:
+        body = result.body
+        if result.outcome == FAILED:
             code, _, _ = body
             if code in _NOT_STORED:
                 return
             body = code
-        result = [outcome, revision, count, body]
+        stored = [result.outcome, result.revision, result.keys, body]
         if dedup_key.session:
             self._sessions.store_answer(
-                dedup_key.session, dedup_key.sequence, rows.pack_answer(dedup_key.fingerprint, result)
+                dedup_key.session, dedup_key.sequence, rows.pack_answer(dedup_key.fingerprint, stored)
             )
             return
         if self._state.count(rows.IDEMPOTENCY_KEYS) >= limits.IDEMPOTENCY_KEYS_MAX:
@@ -119,7 +120,7 @@ class Deduplicator:
             for due in self._deadlines.oldest(rows.IDEMPOTENCY_KEYS, evicted):
                 self.evict(due)
         deadline_ms = self._state.clock_ms + limits.IDEMPOTENCY_TTL_MS
-        answer = rows.pack_answer(dedup_key.fingerprint, result, deadline_ms)
+        answer = rows.pack_answer(dedup_key.fingerprint, stored, deadline_ms)
         weight = 1 + len(answer) // WEIGHT_BYTES
         self._state.set_row(rows.idempotency_key(dedup_key.key), answer)
         self._state.add_to_count(rows.IDEMPOTENCY_KEYS, weight)

@@ -10,8 +10,8 @@ from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.page_table import PageTable
 from vaultdb.kv.pieces import PieceTable
 from vaultdb.kv.sessions import SessionTable
-from vaultdb.kv.state import ReplicatedState, binding_of
-from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, stored_bytes
+from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, binding_of, stored_bytes
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_SMALL_EXPIRIES
 
 
@@ -74,7 +74,7 @@ class Expirer:
             if kind == rows.DATA:
                 self._leases.remove_deadline(name, deadline_ms)
                 # The index row is stale if the key has been overwritten or deleted since.
-                if binding_of(versioned) == (deadline_ms, 0):
+                if versioned is not None and binding_of(versioned) == (deadline_ms, 0):
                     removed[name] = TTL_EXPIRED
             elif kind == rows.LEASES:
                 if not keep_leases:

@@ -17,8 +17,8 @@ from vaultdb.kv import rows
 from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.failures import LEASE_EXISTS, LEASE_FULL, LEASE_NOT_FOUND, TOO_MANY, CommandFailed
 from vaultdb.kv.rows import LeaseRow
-from vaultdb.kv.state import UNBOUND, Binding, ReplicatedState, binding_of
-from vaultdb.kv.store import Versioned, stored_bytes
+from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.store import UNBOUND, Binding, Versioned, binding_of, stored_bytes
 
 
 class _Rebinding(NamedTuple):
@@ -111,14 +111,14 @@ class LeaseTable:
         """
         if not self.may_have_bindings:
             for versioned in changes.values():
-                if versioned is not None and len(versioned) > 2 and versioned[2:4] != UNBOUND:
+                if versioned is not None and binding_of(versioned) != UNBOUND:
                     break
             else:
                 return
         bound = self._find_bindings(list(changes), is_contiguous=is_contiguous)
         moves = []
         for key, versioned in changes.items():
-            old, new = bound.get(key, UNBOUND), binding_of(versioned) or UNBOUND
+            old, new = bound.get(key, UNBOUND), UNBOUND if versioned is None else binding_of(versioned)
             if old != UNBOUND or new != UNBOUND:
                 moves.append(_Rebinding(key, old, new, stored_bytes(versioned) if versioned else 0))
         if moves:

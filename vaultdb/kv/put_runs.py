@@ -1,117 +1,93 @@
-"""Groups consecutive puts or appends, as a busy client sends them, to execute them together."""
+"""Groups consecutive puts or appends, as busy clients send them, to execute them together."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final
 
-from vaultdb.kv.commands import APPEND, PUT
+from vaultdb.kv.commands import APPEND, KIND_FIELD, PUT
 from vaultdb.limits import FINGERPRINT_BYTES
 
-BY_SESSION = 1
+BY_SESSION: Final = 1
 
 
-class PutRun(NamedTuple):
-    """Consecutive single-key puts, or consecutive appends, without a TTL.
+class PutRun:
+    """Consecutive requests that are all puts of one key, or all appends. None has a TTL or a lease.
 
-    They are numbered consecutively in one session, and have the same lowest unacknowledged sequence number. Appends may
-    instead have no deduplication keys; the run then has no session and no fingerprints.
+    Either none of them has a deduplication key, or they are numbered consecutively in one session, and have the same
+    lowest unacknowledged sequence number.
     """
 
-    kind: int
-    """PUT or APPEND."""
-    session: bytes
-    sequence: int
-    """The sequence number of the first command."""
-    lowest: int
-    requests: list[int]
-    pairs: list[list[bytes]]
-    """[key, value] of each put, or [prefix, value] of each append."""
-    fingerprints: list[bytes]
+    def __init__(self, kind: int, *, has_session: bool) -> None:
+        self.kind = kind
+        """PUT or APPEND."""
+        self.has_session = has_session
+        self.session = b""
+        self.sequence = self.lowest = 0
+        """The sequence number of the first request, and the lowest unacknowledged one."""
+        self.requests: list[list[Any]] = []
+        """Each request as it was proposed."""
+        self.pairs: list[list[bytes]] = []
+        """[key, value] of each put, or [prefix, value] of each append."""
+        self.fingerprints: list[bytes] = []
 
-    def as_requests(self) -> Iterator[list[Any]]:
-        """Yield each request as it was proposed."""
-        for offset, (request, pair) in enumerate(zip(self.requests, self.pairs, strict=True)):
-            proposed = [request, [PUT, pair] if self.kind == PUT else [APPEND, *pair, 0]]
-            if self.fingerprints:
-                fingerprint = self.fingerprints[offset]
-                proposed.append([BY_SESSION, self.session, self.sequence + offset, self.lowest, fingerprint])
-            yield proposed
+    def add(self, request: list[Any], pair: list[bytes]) -> bool:
+        """Add a request if it continues this run, and return whether it does. `pair` is its `_pair_of`."""
+        if request[1][KIND_FIELD] != self.kind or len(request) != 2 + self.has_session:
+            return False
+        if self.has_session and not self._add_dedup_key(request[2]):
+            return False
+        self.requests.append(request)
+        self.pairs.append(pair)
+        return True
+
+    def _add_dedup_key(self, dedup_key: Any) -> bool:
+        """Add the fingerprint of a deduplication key if it has the session's next number, and return whether it has."""
+        if type(dedup_key) is not list or len(dedup_key) != 5:
+            return False
+        kind, session, sequence, lowest, fingerprint = dedup_key
+        if not (type(kind) is type(sequence) is type(lowest) is int and type(session) is type(fingerprint) is bytes):
+            return False
+        if kind != BY_SESSION or len(fingerprint) != FINGERPRINT_BYTES:
+            return False
+        if not self.requests:
+            self.session, self.sequence, self.lowest = session, sequence, lowest
+        elif sequence != self.sequence + len(self.requests) or lowest != self.lowest or session != self.session:
+            return False
+        self.fingerprints.append(fingerprint)
+        return True
 
 
-def _plain_append(command: list[Any]) -> list[bytes] | None:
-    """Return [prefix, value] if a command of four fields is a valid append without a TTL."""
-    kind, prefix, value, ttl_ms = command
-    is_valid = type(kind) is int is type(ttl_ms) and type(prefix) is bytes is type(value)
-    return [prefix, value] if is_valid and kind == APPEND and prefix and not ttl_ms else None
-
-
-def group_put_runs(requests: list[Any]) -> Iterator[Any]:
-    """Yield the requests in order, with puts and appends grouped into PutRuns where possible."""
+def group_put_runs(requests: list[Any]) -> list[Any]:
+    """Return the unvalidated items of a proposal in order, with puts and appends grouped into PutRuns."""
+    items: list[Any] = []
     run: PutRun | None = None
-    pair: Any
-    is_plain: object
-    run_kind, session, next_sequence, run_lowest = 0, b"", 0, 0
-    for item in requests:
-        if type(item) is list and len(item) == 2:
-            request, command = item
-            if (
-                type(command) is list
-                and len(command) == 4
-                and command[0] == APPEND
-                and type(request) is int
-                and (pair := _plain_append(command))
-            ):
-                if run is None or run.fingerprints:
-                    if run is not None:
-                        yield run
-                    run_kind, run = 0, PutRun(APPEND, b"", 0, 0, [], [], [])
-                run.requests.append(request)
-                run.pairs.append(pair)
-                continue
-        elif type(item) is list and len(item) == 3:
-            request, command, dedup_key = item
-            if type(request) is int and type(command) is list and type(dedup_key) is list and len(dedup_key) == 5:
-                if len(command) == 2:
-                    kind, pair = command
-                    is_plain = (
-                        kind == PUT
-                        and type(kind) is int
-                        and type(pair) is list
-                        and len(pair) == 2
-                        and pair[0]
-                        and type(pair[0]) is bytes
-                        and type(pair[1]) is bytes
-                    )
-                else:
-                    kind = APPEND
-                    is_plain = pair = _plain_append(command) if len(command) == 4 else None
-                dedup_kind, name, sequence, lowest, fingerprint = dedup_key
-                if (
-                    is_plain
-                    and dedup_kind == BY_SESSION
-                    and type(dedup_kind) is int
-                    and type(name) is bytes
-                    and type(sequence) is int
-                    and type(lowest) is int
-                    and type(fingerprint) is bytes
-                    and len(fingerprint) == FINGERPRINT_BYTES
-                ):
-                    is_next = sequence == next_sequence and lowest == run_lowest and name == session
-                    if run is None or not is_next or kind != run_kind:
-                        if run is not None:
-                            yield run
-                        run_kind, session, next_sequence, run_lowest = kind, name, sequence, lowest
-                        run = PutRun(kind, session, sequence, lowest, [], [], [])
-                        requests_, pairs, fingerprints = run[4:]
-                    next_sequence += 1
-                    requests_.append(request)
-                    pairs.append(pair)
-                    fingerprints.append(fingerprint)
-                    continue
-        if run is not None:
-            yield run
+    for request in requests:
+        pair = _pair_of(request)
+        if pair is None:
             run = None
-        yield item
-    if run is not None:
-        yield run
+            items.append(request)
+        elif run is None or not run.add(request, pair):
+            run = PutRun(request[1][KIND_FIELD], has_session=len(request) > 2)
+            if not run.add(request, pair):  # It has an idempotency key, or is malformed.
+                run = None
+            items.append(request if run is None else run)
+    return items
+
+
+def _pair_of(request: Any) -> list[bytes] | None:
+    """Return [key, value] if the request's command is a valid put of one key, or [prefix, value] if it is a valid
+    append. Return None for anything else, and if the command has a TTL or a lease.
+    """
+    if type(request) is not list or len(request) < 2 or type(request[0]) is not int:
+        return None
+    command = request[1]
+    if type(command) is not list or not command or type(kind := command[KIND_FIELD]) is not int:
+        return None
+    if kind == PUT and len(command) == 2 and type(command[1]) is list and len(command[1]) == 2:
+        pair = command[1]
+    elif kind == APPEND and len(command) == 4 and type(ttl_ms := command[3]) is int and not ttl_ms:
+        pair = command[1:3]
+    else:
+        return None
+    key, value = pair
+    return pair if key and type(key) is bytes and type(value) is bytes else None

@@ -6,7 +6,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 
 from vaultdb.kv import rows
-from vaultdb.kv.store import VALUE_FIELD, AppliedPosition, Changes, Event, Store, Versioned
+from vaultdb.kv.store import (
+    UNBOUND,
+    VALUE_FIELD,
+    AppliedPosition,
+    Binding,
+    Changes,
+    Event,
+    Store,
+    Versioned,
+    binding_of,
+)
 from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.limits import TAPE_NUMBER_DIGITS
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, Versions
@@ -14,13 +24,6 @@ from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, 
 READ_KEYS = 16
 """The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
 _TAPE_ENDS_MAX = 1_024
-
-Binding = tuple[int, int]
-"""The deadline in ms and the lease id of a key. At least one of them is 0, and both are 0 for a key that never
-expires.
-"""
-
-UNBOUND: Binding = (0, 0)
 
 
 class ReplicatedState:
@@ -125,7 +128,7 @@ class ReplicatedState:
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
         """Return an iterator over the (deadline, lease) of each key, with None for a missing key."""
-        return map(binding_of, self.iter_values(keys))
+        return (None if found is None else binding_of(found) for found in self.iter_values(keys))
 
     def iter_values(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
         """Yield the value of each key, or None, while holding only a few values in memory."""
@@ -149,16 +152,9 @@ class ReplicatedState:
     def put(self, flat: list[bytes]) -> int:
         """Write [key, value, ...] as the next revision, without TTL or lease. Return the number of keys.
 
-        This is the hot path of almost all writes, so it does not remove the keys' old deadlines and leases from the
-        index (leases.py).
+        To save lookups, it does not remove the keys' old deadlines and leases from the index (leases.py).
         """
         revision = self.revision = self.revision + 1
-        if len(flat) == 2:  # the usual case, which takes a third of the time this way
-            key, value = flat
-            self.changes[key] = (value, revision)
-            self.events.append((revision, self.clock_ms, flat))
-            self.keys_written += 1
-            return 1
         written = {key: (value, revision) for key, value in zip(flat[::2], flat[1::2], strict=True)}
         self.changes.update(written)
         count = len(written)
@@ -170,7 +166,7 @@ class ReplicatedState:
         return count
 
     def put_each(self, pairs: Sequence[list[bytes]]) -> range:
-        """Write each [key, value] as its own revision, and return the revisions."""
+        """Like `put` for each [key, value], which gets its own revision. Return the revisions."""
         first, count = self.revision + 1, len(pairs)
         revisions = range(first, first + count)
         keys, values = zip(*pairs, strict=True)
@@ -277,9 +273,3 @@ class ReplicatedState:
 
 
 _PRESENT: Versioned = (b"", 0)
-
-
-def binding_of(versioned: Versioned | None) -> Binding | None:
-    if versioned is None:
-        return None
-    return UNBOUND if len(versioned) == 2 else versioned[2:4]

@@ -6,28 +6,49 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Protocol
 
-DONE = 0
-REFUSED = 1
+DONE: Final = 0
+REFUSED: Final = 1
 """The outcome of a command that was malformed, and changed nothing."""
-FAILED = 2
+FAILED: Final = 2
 """The outcome of a command that changed nothing because one of its conditions did not hold."""
 
-Versioned = tuple[bytes, int] | tuple[bytes, int, int, int] | tuple[bytes, int, int, int, bytes]
-"""A stored value: (value, revision), or (value, revision, deadline_ms, lease) for a key that expires.
+PlainValue = tuple[bytes, int]
+"""(value, revision): a value that never expires."""
+BoundValue = tuple[bytes, int, int, int]
+"""(value, revision, deadline_ms, lease): a value that expires. Either `deadline_ms` or `lease` is 0."""
+RootedValue = tuple[bytes, int, int, int, bytes]
+"""(summary, revision, deadline_ms, lease, root): a collection (pages.py). Both `deadline_ms` and `lease` may be 0.
 
-Either `deadline_ms` or `lease` is 0. It is a plain tuple for speed, because every read and write of a key creates such
-a value. It reaches the api as a list.
-
-A collection (pages.py) is (summary, revision, deadline_ms, lease, root). Both `deadline_ms` and `lease` may then be 0.
 A marked string (hashes.py) has the same form, with STRING_MARK in place of the root.
+"""
+Versioned = PlainValue | BoundValue | RootedValue
+"""A stored value. It is a plain tuple for speed, because every read and write of a key creates one. It reaches the api
+as a list. Use the functions below to look at it; loops over all keys of a write compare its length instead.
 """
 VALUE_FIELD: Final = 0
 REVISION_FIELD: Final = 1
 ROOT_FIELD: Final = 4
 """The positions of the fields in a Versioned."""
+PLAIN_FIELDS: Final = 2
+BOUND_FIELDS: Final = 4
 COLLECTION_FIELDS: Final = 5
-"""The length of a Versioned that is a collection or a marked string."""
+"""The lengths of a PlainValue, a BoundValue and a RootedValue."""
 STRING_MARK: Final = b"s"
+
+Binding = tuple[int, int]
+"""The deadline in ms and the lease id of a key. At least one of them is 0."""
+UNBOUND: Final[Binding] = (0, 0)
+"""The binding of a key that never expires."""
+
+
+def binding_of(versioned: Sequence[Any]) -> Binding:
+    return UNBOUND if len(versioned) == PLAIN_FIELDS else (versioned[2], versioned[3])
+
+
+def bound_value(value: bytes, revision: int, binding: Binding) -> PlainValue | BoundValue:
+    """Return the shortest form of a value that has no root."""
+    deadline_ms, lease = binding
+    return (value, revision, deadline_ms, lease) if deadline_ms or lease else (value, revision)
 
 
 def root_of(versioned: Sequence[Any] | None) -> bytes:
@@ -96,18 +117,48 @@ def split_changes(flat: list[Any], part_bytes: int) -> Iterator[list[Any]]:
             begin, size_bytes = end, 0
 
 
+def author_of(event: Sequence[Any]) -> Author | None:
+    author: Author | None = event[EVENT_AUTHOR] if len(event) > EVENT_AUTHOR else None
+    return author
+
+
 def is_expiry(author: Author | None) -> bool:
     """Return whether a change with this author removed a key because its TTL or lease had ended."""
     return isinstance(author, int | list)
 
 
-Result = list[Any]
-"""The result of a command, as sent to the api: [request, outcome, revision, count].
+class FullResult(NamedTuple):
+    """The result of a command. It reaches the api as a list."""
 
-`revision` is the revision that the command made, or the current revision if it changed nothing. `count` is the number
-of keys written or removed. Two more fields may follow: the command's return value, and whether this is the stored
-result of an earlier attempt.
+    request: int
+    outcome: int
+    revision: int
+    """The revision that the command made, or the current revision if it changed nothing."""
+    keys: int
+    """The number of keys that were written or removed."""
+    body: Any = None
+    """The command's return value, such as a TxnBody, or the description of its failure."""
+    replayed: bool = False
+    """Whether this is the stored result of an earlier attempt."""
+
+
+PlainResult = tuple[int, int, int, int]
+"""The first four fields of a FullResult whose other fields have their defaults. Puts and deletes return this form,
+which is cheaper to build and to send.
 """
+Result = PlainResult | FullResult
+
+
+class TxnBody(NamedTuple):
+    """Names the items of the list that a transaction returns. The last item is left out unless it is true."""
+
+    succeeded: bool
+    """Whether all comparisons held."""
+    op_results: list[Any]
+    """The result of each operation in the branch that was executed."""
+    is_in_line: bool = False
+    """Whether the transaction's ticket is in the waiting line (turns.py)."""
+
 
 NO_ROWS: Mapping[bytes, bytes | None] = MappingProxyType({})
 

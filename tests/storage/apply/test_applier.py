@@ -14,6 +14,7 @@ from vaultdb.config import StorageSettings
 from vaultdb.errors import IoFailed
 from vaultdb.kv import commands
 from vaultdb.kv.machine import Result, StateMachine
+from vaultdb.kv.store import FullResult
 from vaultdb.runtime.slices import Slice
 from vaultdb.storage.apply import applier as applier_module
 from vaultdb.storage.apply.applier import Applier
@@ -108,7 +109,7 @@ def test_results_are_cut_by_their_size(size_bytes: int) -> None:
     """Planted bug: all results are serialized together first, only to find that they exceed the size limit."""
     value = b"v" * size_bytes
     results: list[Result] = [
-        [number, 0, 1, 1] if number % 2 else [number, 0, 1, 0, [True, [[value, 1], None, 0]], False]
+        (number, 0, 1, 1) if number % 2 else FullResult(number, 0, 1, 0, [True, [[value, 1], None, 0]])
         for number in range(60)
     ]
     parts = list(split_into_messages(results))
@@ -123,7 +124,7 @@ def test_error_details_count_towards_the_result_size() -> None:
     then exceed the size limit of a message.
     """
     details = {"operation": "then[0]", "key": b"k" * limits.KEY_BYTES_MAX}
-    results: list[Result] = [[number, 2, 1, 0, ["code", "sentence", details], False] for number in range(4_000)]
+    results: list[Result] = [FullResult(number, 2, 1, 0, ["code", "sentence", details]) for number in range(4_000)]
     parts = list(split_into_messages(results))
     assert [result for part in parts for result in part] == results
     assert all(len(pack(part)) <= RESULTS_BYTES_MAX for part in parts)

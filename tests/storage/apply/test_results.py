@@ -31,7 +31,7 @@ class _Api:
 
 
 def _result(request: int) -> Result:
-    return [request, 0, 1, 1]
+    return request, 0, 1, 1
 
 
 def test_results_arrive_in_order_when_the_api_is_back() -> None:

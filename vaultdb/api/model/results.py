@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb.errors import VaultError
-from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, TxnBody, binding_of
 
 Fields = dict[str, Any]
 """A JSON object, such as the status of a process or the result of an admin request."""
@@ -28,14 +28,17 @@ class WriteResult(NamedTuple):
     @property
     def succeeded(self) -> bool:
         """For a transaction, whether all its comparisons held."""
-        succeeded: bool = self.body[0]
-        return succeeded
+        return TxnBody(*self.body).succeeded
 
     @property
     def op_results(self) -> list[Any]:
         """For a transaction, the result of each operation in the branch that was executed."""
-        results: list[Any] = self.body[1]
-        return results
+        return TxnBody(*self.body).op_results
+
+    @property
+    def is_in_line(self) -> bool:
+        """For a transaction with a ticket, whether that ticket is in the waiting line (kv/turns.py)."""
+        return TxnBody(*self.body).is_in_line
 
 
 class ReadResult(NamedTuple):
@@ -59,11 +62,9 @@ class ReadResult(NamedTuple):
 
 
 Versioned = Sequence[Any]
-"""A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease]. A collection has its root
-as a fifth field.
+"""A PlainValue, BoundValue or RootedValue (kv/store.py), as a list if storage has sent it.
 
-It stays a plain list, because converting the value of every key that is read would be slow. VALUE_FIELD and
-REVISION_FIELD are indexes into it.
+It is not converted, because that would slow down the read of every key.
 """
 
 
@@ -85,9 +86,11 @@ class ReadValues(NamedTuple):
         found = self.found[position]
         if found is None:
             return ReadResult(None, 0, self.applied_index, self.revision, self.staleness_ms)
-        expiry = found[2:4] if with_lease else found[2:3]
+        value, value_revision = found[VALUE_FIELD], found[REVISION_FIELD]
+        deadline_ms, lease = binding_of(found)
+        lease = lease if with_lease else 0
         return ReadResult(
-            found[VALUE_FIELD], found[REVISION_FIELD], self.applied_index, self.revision, self.staleness_ms, *expiry
+            value, value_revision, self.applied_index, self.revision, self.staleness_ms, deadline_ms, lease
         )
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.kv.store import Result
+from vaultdb.kv.store import FullResult, Result
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.wire import ipc
@@ -19,7 +19,7 @@ BUFFER_BYTES_MAX = limits.API_OUTBOX_BYTES_MAX
 
 RESULTS_BYTES_MAX = limits.MESSAGE_BYTES_MAX // 2
 _PLAIN_BYTES = 1 + 4 * 9
-"""The largest packed size of a result that consists of four integers."""
+"""The largest packed size of a PlainResult."""
 
 
 class _UnsentMessage(NamedTuple):
@@ -71,13 +71,15 @@ class ResultSender:
         return count
 
 
-def split_into_messages(results: list[Result]) -> Iterator[list[Result]]:
+def split_into_messages(results: list[Result]) -> list[list[Result]]:
     """Split results into lists that each fit into a message. A single result always fits."""
-    start, size_bytes = 0, 0
+    if len(results) * _PLAIN_BYTES <= RESULTS_BYTES_MAX and FullResult not in map(type, results):
+        return [results]
+    parts, start, size_bytes = [], 0, 0
     for end, result in enumerate(results):
-        result_bytes = _PLAIN_BYTES if len(result) == 4 else len(pack(result))
+        result_bytes = len(pack(result)) if type(result) is FullResult else _PLAIN_BYTES
         if size_bytes + result_bytes > RESULTS_BYTES_MAX and end > start:
-            yield results[start:end]
+            parts.append(results[start:end])
             start, size_bytes = end, 0
         size_bytes += result_bytes
-    yield results[start:]
+    return [*parts, results[start:]]

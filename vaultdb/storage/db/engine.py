@@ -24,7 +24,7 @@ from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, CorruptData, Fatal, IoFailed
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
 from vaultdb.kv.rows import parse_formats
-from vaultdb.kv.store import NO_ROWS, REVISION_FIELD, VALUE_FIELD
+from vaultdb.kv.store import NO_ROWS, PLAIN_FIELDS, REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.checkpoint import sync_directory, write_durably
 from vaultdb.storage.db import statistics, tuning
 from vaultdb.storage.db.event_history import EventHistory
@@ -200,15 +200,12 @@ class Engine:
             raise BrokenInvariant(f"internal error: revision {position.revision} exceeds the maximum of {REVISION_MAX}")
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
-        revision, header = -1, b""
         for key, versioned in changes.items():
             if versioned is None:
                 delete(DATA + key)
-            elif len(versioned) == 2:
-                if versioned[REVISION_FIELD] != revision:
-                    revision = versioned[REVISION_FIELD]
-                    header = revision.to_bytes(HEADER_BYTES, "big")
-                put(DATA + key, header + versioned[VALUE_FIELD])
+            elif len(versioned) == PLAIN_FIELDS:
+                value, revision = versioned
+                put(DATA + key, revision.to_bytes(HEADER_BYTES, "big") + value)
             else:
                 put(DATA + key, encode(versioned))
         history_update = self._history.prepare(
@@ -217,12 +214,11 @@ class Engine:
         retention_update = None
         if self._retention.prefixes or limits.RETENTION_KEY in changes:
             retention_update = self._retention.prepare(changes, events, position.revision)
-        records = {
-            **rows,
-            **({} if history_update is None else history_update.rows),
-            **({} if retention_update is None else retention_update.rows),
-            POSITION_KEY: POSITION.pack(*position),
-        }
+        records = {**rows, POSITION_KEY: POSITION.pack(*position)}
+        if history_update is not None:
+            records |= history_update.rows
+        if retention_update is not None:
+            records |= retention_update.rows
         purges = self.purges
         if limits.PURGE_KEY in changes:
             purges = (*purges, *find_purges(events, self._revision_of))

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from vaultdb import limits
 from vaultdb.kv.machine import Changes
 from vaultdb.kv.pages import data_bytes
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import PLAIN_FIELDS, VALUE_FIELD
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import DATA, decode
 
@@ -78,7 +78,9 @@ class KeyCount:
                 if versioned is None:
                     sample.pop(key_hash, None)
                 else:
-                    value_bytes = len(versioned[VALUE_FIELD]) if len(versioned) == 2 else data_bytes(versioned)
+                    value_bytes = (
+                        len(versioned[VALUE_FIELD]) if len(versioned) == PLAIN_FIELDS else data_bytes(versioned)
+                    )
                     sample[key_hash] = (key[:NAME_BYTES_MAX], len(key) + value_bytes)
         if len(sample) > SAMPLE_MAX:
             self._halve_sample()

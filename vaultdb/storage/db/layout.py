@@ -58,12 +58,12 @@ import struct
 from typing import Final
 
 from vaultdb.kv import rows
-from vaultdb.kv.store import Versioned, root_or_mark
+from vaultdb.kv.store import PLAIN_FIELDS, Versioned, root_or_mark
 
 FORMAT_VERSION = 2
 FORMATS_READ = (1, 2)
 
-DATA = b"\x01"
+DATA: Final = b"\x01"
 BOOKKEEPING = b"\x02"
 """The key prefix of the state machine's internal records (sessions, leases and the like). It is also the first key
 after the data.
@@ -99,7 +99,7 @@ RETAINED_CLOCK_MS: Final = 0
 RETAINED_VALUE: Final = 1
 """The positions of the fields in an unpacked retained change."""
 
-HEADER_BYTES = 8
+HEADER_BYTES: Final = 8
 _DEADLINE = 1
 _LEASE = 2
 _COLLECTION = 4
@@ -198,7 +198,7 @@ def purge_record_revision(row: bytes) -> int:
 
 def encode(versioned: Versioned) -> bytes:
     """Encode a value, with its revision and any deadline, lease and root, as the bytes to store in RocksDB."""
-    if len(versioned) == 2:
+    if len(versioned) == PLAIN_FIELDS:
         value, revision = versioned
         return revision.to_bytes(HEADER_BYTES, "big") + value
     value, revision, deadline_ms, lease = versioned[:4]

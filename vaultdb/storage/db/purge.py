@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.machine import Event
-from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION
+from vaultdb.kv.store import EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION, author_of
 from vaultdb.storage.db.iterators import DatabaseView, RawRow
 from vaultdb.storage.db.layout import REVISION_MAX, purge_record_key, purge_record_revision
 from vaultdb.wire.codec import pack, unpack
@@ -56,7 +56,7 @@ def record_rows(events: Sequence[Event]) -> Iterator[RawRow]:
         if (key := _values(event).get(limits.PURGE_KEY)) is not None:
             yield (
                 purge_record_key(key, event[EVENT_REVISION]),
-                pack((event[EVENT_CLOCK_MS], event[EVENT_AUTHOR] if len(event) > EVENT_AUTHOR else None)),
+                pack((event[EVENT_CLOCK_MS], author_of(event))),
             )
 
 

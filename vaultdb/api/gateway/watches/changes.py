@@ -17,7 +17,7 @@ from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.pages import MARKER
-from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
+from vaultdb.kv.store import EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION, author_of
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
 
@@ -182,7 +182,7 @@ def _without_purged(flat: list[Any]) -> list[Any]:
 
 def _without_internal_keys(event: Sequence[Any], for_watches: bool) -> ChangeEvent:
     """Return the event without the cluster's internal keys, which clients must not see."""
-    revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
+    revision, clock_ms, flat, by = event[EVENT_REVISION], event[EVENT_CLOCK_MS], event[EVENT_CHANGES], author_of(event)
     if len(flat) == 2:
         return revision, clock_ms, [] if flat[0].startswith(limits.KEYS_END) else flat, by
     pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if not pair[0].startswith(limits.KEYS_END)]
