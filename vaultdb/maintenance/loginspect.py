@@ -300,7 +300,7 @@ class _LogVerifier:
                 f"Segment {newer.number} belongs to node {newer.node} of cluster {newer.cluster!r}, but segment"
                 f" {header.number} belongs to node {header.node} of {header.cluster!r}."
             )
-        elif newer.version == header.version and newer.log_id != header.log_id:
+        elif newer.log_id != header.log_id:
             self._faults.append(f"Segments {header.number} and {newer.number} belong to different logs of this node.")
 
     def _check_end(self, segment: SegmentFile, ending: SegmentEnd, last_index: int) -> None:

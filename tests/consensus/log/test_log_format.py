@@ -140,13 +140,13 @@ def test_the_body_of_a_torn_record_is_not_searched() -> None:
         HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"x" * 900)], b"ok", segment=1, start=100
     )
     torn = bytes(100) + record[:500] + bytes(len(record))
-    assert fmt.offset_after_torn(memoryview(torn), 100, fmt.VERSION) == 100 + len(record)
+    assert fmt.offset_after_torn(memoryview(torn), 100) == 100 + len(record)
     for position in (4, 12, 45, 49, 62):  # length, kind, count, notes length, an entry's length
         damaged = bytearray(torn)
         damaged[100 + position] ^= 1
-        assert fmt.offset_after_torn(memoryview(damaged), 100, fmt.VERSION) == 101, position
+        assert fmt.offset_after_torn(memoryview(damaged), 100) == 101, position
     for length in range(100, 100 + 13 + 40 + 13):
-        assert fmt.offset_after_torn(memoryview(torn[:length]), 100, fmt.VERSION) == 101, length
+        assert fmt.offset_after_torn(memoryview(torn[:length]), 100) == 101, length
 
 
 HEADER = fmt.SegmentHeader(
@@ -170,11 +170,6 @@ def test_a_header_is_what_the_specification_says() -> None:
     assert fmt.decode_segment(framed[1]) == HEADER
 
 
-def test_a_version_1_header_is_decoded() -> None:
-    header = fmt.decode_segment(memoryview(pack([1, "local", 0, 7, 20, 4, 5, -1, 19])))
-    assert header == fmt.SegmentHeader(1, "local", 0, 0, 7, 20, 4, 5, -1, 19, b"", b"", False)
-
-
 @pytest.mark.parametrize(
     "fields",
     [
@@ -183,6 +178,7 @@ def test_a_version_1_header_is_decoded() -> None:
         [*HEADER, 1],
         HEADER[:-1],
         [1, *HEADER[1:]],
+        [1, "local", 0, 7, 20, 4, 5, -1, 19],
         [2, "local", 0, 7, 20, 4, 5, -1, 19],
         [],
         2,

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.consensus.log.test_log_versions import VERSION_1
 from tests.consensus.log_harness import LOG_ID, VOTERS, Harness, change, entry, open_log
 from tests.consensus.power_cuts import State
 from vaultdb.cli import cli
@@ -189,13 +188,6 @@ def test_segments_before_the_start_of_the_log_are_ignored(harness: Harness) -> N
     verified = run("verify", harness.directory)
     assert verified.exit_code == 0
     assert "1 segments" in verified.output
-
-
-def test_a_log_of_version_1_is_read(tmp_path: Path) -> None:
-    for name, data in VERSION_1.items():
-        (tmp_path / name).write_bytes(data)
-    assert run("verify", tmp_path).exit_code == 0
-    assert rows_of(tmp_path)[0]["header"]["version"] == 1
 
 
 def test_a_record_written_during_the_read_is_not_damage(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:

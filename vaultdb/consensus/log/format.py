@@ -46,10 +46,6 @@ offset 100 of segment 1:
     0200000000000000 01 02000000                             term 2, COMMAND, 2 bytes
     6869                                                     b"hi"
     6f6b                                                     b"ok"
-
-Version 1, which is read and never written: the header is [version, cluster name, node id, number, base index, base
-term, term, vote, commit], and a WRITE has neither a notes length nor notes. Such a log holds no membership. When it is
-opened a segment of version 2 is begun at once.
 """
 
 from __future__ import annotations
@@ -68,10 +64,9 @@ from vaultdb.raft.state import HardState
 from vaultdb.wire.codec import unpack
 
 VERSION = 2
-"""The oldest version of the log format that this program writes. A later version is written once the cluster has
-activated it (vaultdb/versions.py).
+"""The oldest version of the log format that this program reads and writes. A later version is written once the
+cluster has activated it (vaultdb/versions.py).
 """
-VERSION_1 = 1
 MAGIC = b"VLR1"
 SEGMENT = 1
 WRITE = 2
@@ -79,8 +74,6 @@ WRITE = 2
 _FRAME = struct.Struct("<4sIIB")
 _CRC_PREFIX = struct.Struct("<QQB")
 _WRITE = struct.Struct("<QqQQII")
-_WRITE_1 = struct.Struct("<QqQQI")
-_HEADER_FIELDS_1 = 9
 _ENTRY = struct.Struct("<QBI")
 
 FRAME_BYTES = _FRAME.size
@@ -93,7 +86,7 @@ A segment file to which a write was attempted is always longer than this, becaus
 
 
 class SegmentHeader(NamedTuple):
-    """The first record of a segment. In version 1, `log_id` is 0 and `membership` and `notes` are empty."""
+    """The first record of a segment."""
 
     version: int
     cluster: str
@@ -219,27 +212,21 @@ def decode_segment(payload: memoryview) -> SegmentHeader | None:
         )
     if fields[0] >= VERSION and len(fields) == len(SegmentHeader._fields):
         return SegmentHeader(*fields)
-    if fields[0] == VERSION_1 and len(fields) == _HEADER_FIELDS_1:
-        return SegmentHeader._make([*fields[:3], 0, *fields[3:], b"", b"", False])
     return None
 
 
-def decode_write(payload: memoryview, start: int, version: int = VERSION) -> WriteRecord | None:
+def decode_write(payload: memoryview, start: int) -> WriteRecord | None:
     """Decode the WRITE record at offset `start`, or return None if its lengths are inconsistent."""
-    head = _WRITE_1 if version == VERSION_1 else _WRITE
     size = len(payload)
-    if size < head.size:
+    if size < _WRITE.size:
         return None
-    if version == VERSION_1:
-        (term, vote, commit, first_index, count), notes_bytes = head.unpack_from(payload), 0
-    else:
-        term, vote, commit, first_index, count, notes_bytes = head.unpack_from(payload)
-    table_end = head.size + count * _ENTRY.size
+    term, vote, commit, first_index, count, notes_bytes = _WRITE.unpack_from(payload)
+    table_end = _WRITE.size + count * _ENTRY.size
     if size < table_end:
         return None
     at = table_end
     locations = []
-    for entry_term, kind, length in _ENTRY.iter_unpack(payload[head.size : table_end]):
+    for entry_term, kind, length in _ENTRY.iter_unpack(payload[_WRITE.size : table_end]):
         crc = crc32c.crc32c(payload[at : at + length])
         locations.append(Location(entry_term, kind, start + FRAME_BYTES + at, length, crc))
         at += length
@@ -254,30 +241,29 @@ def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Itera
     record is invalid.
     """
     while (framed := decode_record(data, header.number, offset)) is not None and framed[0] == WRITE:
-        record = decode_write(framed[1], offset, header.version)
+        record = decode_write(framed[1], offset)
         if record is None:
             return
         start, offset = offset, offset + FRAME_BYTES + len(framed[1])
         yield start, offset, record
 
 
-def offset_after_torn(data: memoryview, offset: int, version: int) -> int:
+def offset_after_torn(data: memoryview, offset: int) -> int:
     """Return the offset in the segment `data` at which to search for valid records after an invalid record.
 
     The invalid record starts at `offset`. If its lengths are consistent, the next record can only start at its end. Its
     content is then skipped, because a client's value in it may be crafted to look like records.
     """
-    head = _WRITE_1 if version == VERSION_1 else _WRITE
     rest = data[offset:]
     frame = decode_frame(bytes(rest[:FRAME_BYTES]))
-    if frame is None or frame.kind != WRITE or len(rest) < FRAME_BYTES + head.size:
+    if frame is None or frame.kind != WRITE or len(rest) < _ENTRY_TABLE_AT:
         return offset + 1
-    _, _, _, _, count, *notes_bytes = head.unpack_from(rest, FRAME_BYTES)
-    size = head.size + count * _ENTRY.size
-    table = rest[FRAME_BYTES + head.size : FRAME_BYTES + size]
+    _, _, _, _, count, notes_bytes = _WRITE.unpack_from(rest, FRAME_BYTES)
+    size = _WRITE.size + count * _ENTRY.size
+    table = rest[_ENTRY_TABLE_AT : FRAME_BYTES + size]
     if len(table) != count * _ENTRY.size:
         return offset + 1
-    size += sum(length for _, _, length in _ENTRY.iter_unpack(table)) + sum(notes_bytes)
+    size += sum(length for _, _, length in _ENTRY.iter_unpack(table)) + notes_bytes
     return offset + FRAME_BYTES + size if size == frame.length else offset + 1
 
 

@@ -89,8 +89,6 @@ class SegmentFile:
             return SegmentEnd(SegmentState.UNBORN if is_uninitialized else SegmentState.DAMAGED, 0, trailing_bytes)
         if end == len(self._data):
             return SegmentEnd(SegmentState.WHOLE, end, 0)
-        if not self._is_last or fmt.has_valid_record(
-            self._data, self.number, fmt.offset_after_torn(self._data, end, self.header.version)
-        ):
+        if not self._is_last or fmt.has_valid_record(self._data, self.number, fmt.offset_after_torn(self._data, end)):
             return SegmentEnd(SegmentState.DAMAGED, end, trailing_bytes)
         return SegmentEnd(SegmentState.TORN if trailing_bytes else SegmentState.WHOLE, end, trailing_bytes)

@@ -91,12 +91,11 @@ class WriteAheadLog:
     ) -> None:
         """Open or create the log in `directory`. Raises CorruptData, WrongIdentity or IoFailed.
 
-        Recovery may take minutes, and calls `heartbeat` after every record. A new log, or one of format version 1, gets
-        `first_membership` at index 0 and an id from `new_log_id`.
+        Recovery may take minutes, and calls `heartbeat` after every record. A new log gets `first_membership` at index
+        0, and an id from `new_log_id`.
         """
         self._directory = directory
         self._cluster, self._node = cluster, node
-        self._first_membership = first_membership
         self._heartbeat = heartbeat
         self._segments: list[Segment] = []
         self._index = LogIndex()
@@ -297,11 +296,8 @@ class WriteAheadLog:
     def _begin_with(self, header: SegmentHeader) -> None:
         """Empty the in-memory index of the log, and register the segment with `header` as the log's first segment."""
         self._index.reset(header.base_index, header.base_term)
-        self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
+        self._memberships = MembershipHistory(self.base_index, membership.decode(header.membership))
         self._add_segment(header)
-
-    def _base_membership(self, header: SegmentHeader) -> Membership:
-        return self._first_membership if header.version == fmt.VERSION_1 else membership.decode(header.membership)
 
     def _add_segment(self, header: SegmentHeader) -> None:
         """Register a segment with size 0. The caller sets the real size."""
@@ -345,13 +341,13 @@ class WriteAheadLog:
             self._begin_segment(1)
             return
         headers = self._read_headers(numbers)
-        log_ids = {header.log_id for header, _ in headers.values() if header.version != fmt.VERSION_1}
+        log_ids = {header.log_id for header, _ in headers.values()}
         if len(log_ids) > 1:
             raise CorruptData(
                 f"the log in {self._directory} mixes segment files from {len(log_ids)} different logs, possibly because"
                 " old files were copied into it; run `vaultdb rebuild` to recover this node"
             )
-        self.log_id = log_ids.pop() if log_ids else new_log_id()
+        self.log_id = log_ids.pop()
         self._read_segments(headers)
         if self.hard_state.commit > self.last_index:
             raise CorruptData(
@@ -360,7 +356,7 @@ class WriteAheadLog:
             )
         obsolete = [number for number in numbers if number < min(headers)]
         last = self._segments[-1].header
-        if last.version == fmt.VERSION_1 or (last.begins and obsolete):
+        if last.begins and obsolete:
             self._begin_segment(last.number + 1)
         self._delete_obsolete(obsolete)
 
@@ -434,18 +430,13 @@ class WriteAheadLog:
                 f" preceding segments end at index {self.last_index}"
             )
         else:
-            if self._segments[-1].header.version < header.version:
-                # Use the membership that was stored at the format upgrade, not the one that is configured now.
-                self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
             self._add_segment(header)
         self.hard_state = HardState(header.term, header.vote, header.commit)
         self.notes = header.notes
 
     def _has_later_record(self, data: memoryview, header: SegmentHeader, end: int) -> bool:
         """Return whether a valid record follows the invalid one at `end`."""
-        return fmt.has_valid_record(
-            data, header.number, fmt.offset_after_torn(data, end, header.version), self._heartbeat
-        )
+        return fmt.has_valid_record(data, header.number, fmt.offset_after_torn(data, end), self._heartbeat)
 
 
 def _memberships_in(record: fmt.WriteRecord, data: memoryview) -> list[tuple[int, Membership]]:
