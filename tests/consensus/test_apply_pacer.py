@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import astuple
 
 from vaultdb.consensus.apply_pacer import APPLY_DELAY_NS, ApplyPacer
@@ -19,7 +20,8 @@ class PacerHarness:
     def __init__(self, window_bytes: int = 1 << 20) -> None:
         self.sent: list[int] = []
         """The last index of each message."""
-        self.is_read = False
+        self.is_deferrable: list[bool] = []
+        self.is_read = self.is_leader = False
         self.storage = StorageStream(self._send, window_bytes)
         self.storage.subscribed(9, applied_index=10, flushed_index=10)
         self.steps = ApplyPacer(self.storage, lambda: self.is_read)
@@ -27,10 +29,13 @@ class PacerHarness:
     def _send(self, message: bytes) -> bool:
         _, first_index, payloads = astuple(ipc.decode(message))
         self.sent.append(first_index + len(payloads) - 1)
+        self.is_deferrable.append(type(ipc.decode(message)) is ipc.DeferrableEntries)
         return True
 
     def commit(self, index: int, at_ns: int) -> None:
-        self.steps.pump(index, lambda first, size: entries(first, size)[: index - first + 1], at_ns)
+        self.steps.pump(
+            index, lambda first, size: entries(first, size)[: index - first + 1], at_ns, is_leader=self.is_leader
+        )
 
 
 def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
@@ -44,6 +49,16 @@ def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
     assert harness.steps.wakes_at_ns == NEVER
     harness.commit(14, at_ns=1_001 + APPLY_DELAY_NS)
     assert harness.sent == [13]
+
+
+@pytest.mark.parametrize("reason", [None, "is_read", "is_leader", "own write"])
+def test_storage_may_defer_entries_only_on_a_follower_without_clients(reason: str | None) -> None:
+    harness = PacerHarness()
+    harness.is_read, harness.is_leader = reason == "is_read", reason == "is_leader"
+    harness.steps.expedite(11 if reason == "own write" else 0)
+    harness.commit(11, at_ns=0)
+    harness.commit(11, at_ns=APPLY_DELAY_NS)
+    assert harness.is_deferrable == [reason is None]
 
 
 def test_a_waiter_gets_its_commit_at_once_and_the_next_one_is_paced() -> None:

@@ -3,6 +3,9 @@
 Each message wakes the storage process and causes a write to RocksDB, however little it holds. Clients wait for their
 own writes and for read indexes, which is reported through `expedite`. Stale reads, watches and session reads bypass
 consensus, so nothing is delayed on a node from which clients have read recently.
+
+A follower's storage process may defer the delayed entries further (storage/apply/deferral.py). The leader's must not,
+because the leader learns from it when keys expire.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from vaultdb.raft.messages import Entry
 from vaultdb.runtime.clock import NS_PER_MS
 
 APPLY_DELAY_NS = 20 * NS_PER_MS
-"""The longest time by which applying a committed entry is delayed, on a node without readers."""
+"""The longest time by which sending a committed entry to storage is delayed, on a node without readers."""
 _READING_NS = 300 * NS_PER_MS
 """For this long after a read index was requested, committed entries are sent to storage without delay.
 
@@ -53,19 +56,24 @@ class ApplyPacer:
         self.expedite(index)
         self._reading_until_ns = boot_ns + _READING_NS
 
-    def pump(self, commit_index: int, entries: Callable[[int, int], list[Entry]], boot_ns: int) -> None:
+    def pump(
+        self, commit_index: int, entries: Callable[[int, int], list[Entry]], boot_ns: int, *, is_leader: bool
+    ) -> None:
         """Send the committed entries to storage, unless no client is waiting for them and they may be delayed
         further.
         """
         next_index = self._storage.next_index
         if next_index <= commit_index:
-            if next_index > self._needed_index and boot_ns >= self._reading_until_ns and not self._has_recent_reads():
+            is_awaited = (
+                next_index <= self._needed_index or boot_ns < self._reading_until_ns or self._has_recent_reads()
+            )
+            if not is_awaited:
                 if self._due_ns == NEVER:
                     self._due_ns = boot_ns + APPLY_DELAY_NS
                 if boot_ns < self._due_ns:
                     self.wakes_at_ns = self._due_ns
                     return
-            self._storage.pump(commit_index, entries)
+            self._storage.pump(commit_index, entries, is_deferrable=not (is_awaited or is_leader))
             next_index = self._storage.next_index
         if next_index > commit_index:
             self._due_ns = NEVER

@@ -81,7 +81,7 @@ class Driver:
         parts, raft = self.parts, self.parts.raft
         while raft.has_ready():
             self._process_ready(raft.ready(), now_ns, boot_ns)
-        parts.apply_pacer.pump(self._commit_index, raft.entries, boot_ns)
+        parts.apply_pacer.pump(self._commit_index, raft.entries, boot_ns, is_leader=parts.proposer.leader_term > 0)
         if parts.addresses.is_changed:
             parts.members.connect()
         for peer, dropped in parts.peers.flush().items():

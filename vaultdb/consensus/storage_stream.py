@@ -70,17 +70,20 @@ class StorageStream:
         self.flushed_index = flushed_index
         return True
 
-    def pump(self, commit_index: int, entries: Callable[[int, int], list[Entry]]) -> None:
+    def pump(
+        self, commit_index: int, entries: Callable[[int, int], list[Entry]], *, is_deferrable: bool = False
+    ) -> None:
         """Send committed entries to storage until `window_bytes` are sent but not yet applied.
 
-        `entries(first, bytes_max)` reads the entries from the log.
+        `entries(first, bytes_max)` reads the entries from the log. With `is_deferrable`, storage may apply them later.
         """
         if self._instance_id is None:
             return
+        kind = ipc.DeferrableEntries if is_deferrable else ipc.Entries
         while self.next_index <= commit_index and self._inflight_bytes < self._window_bytes:
             batch = entries(self.next_index, min(limits.APPEND_BYTES_MAX, self._window_bytes - self._inflight_bytes))
             payloads = list(map(payload_of, batch))
-            if not self._send(ipc.encode(ipc.Entries(self._instance_id, self.next_index, payloads))):
+            if not self._send(ipc.encode(kind(self._instance_id, self.next_index, payloads))):
                 return
             size = sum(map(len, payloads)) + _ENTRY_OVERHEAD_BYTES * len(payloads)
             self.next_index += len(batch)

@@ -41,6 +41,7 @@ from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.slices import QUOTA_NS, Scheduler, Slice
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.deferral import WORK_NS_MAX, ApplyDeferral
 from vaultdb.storage.apply.results import ResultSender
 from vaultdb.storage.apply.stalls import StallGuard
 from vaultdb.storage.apply.throttle import WriteThrottle
@@ -171,6 +172,7 @@ class StorageProcess:
         publish_command_version(self._machine.in_use.commands)
         self._counters = StorageCounters()
         self._applier = Applier(self._machine, node.id, self._counters, heartbeat)
+        self._deferral = ApplyDeferral(self._cache)
         self._disk_space = DiskSpace(node.data_dir, node.config.disk.reserve_bytes)
         self._throttle = WriteThrottle(engine, self._disk_space)
         self._throttle.update(monotonic_ns())  # A status request may arrive before the first housekeeping.
@@ -257,8 +259,10 @@ class StorageProcess:
         self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
         self._iteration_ns = now_ns
         if self._consensus in ready:
-            self._receive_from_consensus()
-        if self._received or self._applier.has_backlog:
+            self._receive_from_consensus(now_ns)
+        if self._router in ready or self._connections in ready:
+            self._deferral.interrupt(now_ns)
+        if (self._received or self._applier.has_backlog) and now_ns >= self._deferral.until_ns:
             self._throttle.update(now_ns)
             if not (self._throttle.accepts_writes and self._apply_entries()) or self._needs_housekeeping():
                 self._due_ns = 0
@@ -304,14 +308,18 @@ class StorageProcess:
         next_ns = self._background.queue_due(now_ns)
         if (reads_ns := self._reads.next_ns) is not None:
             next_ns = min(next_ns, reads_ns)
-        if self._scheduler.busy or ((self._applier.has_backlog or self._received) and self._throttle.accepts_writes):
+        if self._scheduler.busy:
             return 0
+        if (self._applier.has_backlog or self._received) and self._throttle.accepts_writes:
+            next_ns = min(next_ns, self._deferral.until_ns)
         if self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
             return min(next_ns, now_ns + _POLL_NS)
         return next_ns
 
     def finish(self) -> None:
         """Flush everything for a clean stop, so that the next start has nothing to replay."""
+        if self._deferral.until_ns > self._iteration_ns and self._throttle.accepts_writes:
+            self._apply_entries()
         self._flusher.close()
         self._log.info("storage flushed", flushed_index=self._flusher.flushed_index)
 
@@ -328,12 +336,16 @@ class StorageProcess:
 
     # Messages from consensus.
 
-    def _receive_from_consensus(self) -> None:
+    def _receive_from_consensus(self, now_ns: int) -> None:
         """Queue entries. Other messages are handled even while writes are paused, since a snapshot may end that."""
         for frames in self._waiter.drain(self._consensus):
             match message := _decode_message(frames, frames_expected=1):
                 case ipc.Entries() if message.instance_id == self._instance_id:
+                    is_first = not (self._received or self._applier.has_backlog)
                     self._received.append((message, len(frames[0])))
+                    self._deferral.on_entries(message, len(frames[0]), now_ns, is_first=is_first)
+                    if self._deferral.until_ns > now_ns:
+                        self._due_ns = min(self._due_ns, self._deferral.until_ns)
                     continue
                 case ipc.Entries():
                     self._counters.entries_foreign_total += len(message.payloads)
@@ -350,7 +362,8 @@ class StorageProcess:
 
         Return whether anything was written.
         """
-        self._applier.time_slice = Slice(max(_BATCH_NS, self._serving_ns))
+        deferred_ns = WORK_NS_MAX if self._cache.is_hidden else 0  # Deferred entries must precede the next read.
+        self._applier.time_slice = Slice(max(_BATCH_NS, self._serving_ns) + deferred_ns)
         taken_bytes = self._applier.apply_backlog()
         while (
             self._received
@@ -368,6 +381,7 @@ class StorageProcess:
         if results is None:
             return False
         now_ns = monotonic_ns()
+        self._deferral.on_applied(taken_bytes, now_ns - self._iteration_ns)
         if is_at_hash_point:
             self._state_hashes.begin(now_ns)
         self._unreported_bytes += taken_bytes

@@ -175,6 +175,10 @@ class Entries(Message, tag=10):
     """Each is an ENTRY, an IN_USE, or empty for a no-op."""
 
 
+class DeferrableEntries(Entries, tag=40):
+    """Entries that no client of this follower is waiting for. Storage may apply them later (apply/deferral.py)."""
+
+
 class Install(Message, tag=20):
     """Replaces the database with the verified snapshot in received/`name`, unless storage has already reached `index`.
     In both cases, storage subscribes again.
@@ -391,7 +395,7 @@ ApiToStorage = (
     | Status
 )
 StorageToConsensus = Subscribe | Applied | CheckpointReply
-ConsensusToStorage = Entries | Install | Checkpoint
+ConsensusToStorage = Entries | DeferrableEntries | Install | Checkpoint
 ToApi = (
     Results
     | Queued

@@ -27,6 +27,10 @@ class DecodedEntry(Struct, array_like=True, forbid_unknown_fields=True):
 _decode = msgpack.Decoder(DecodedEntry).decode
 
 
+def is_in_use(payload: bytes) -> bool:
+    return payload[:1] == _ARRAY_OF_ONE
+
+
 def decode_in_use(index: int, payload: bytes) -> Versions | None:
     """Return the format versions that an IN_USE entry activates, or None for any other entry. Raises CorruptData."""
     if payload[:1] != _ARRAY_OF_ONE:
@@ -51,5 +55,5 @@ def decode_entry(index: int, payload: bytes) -> DecodedEntry:
 
 def decode_time(index: int, payload: bytes) -> tuple[int, int | None]:
     """Return `stamp_ms` and `behind_ms` of any entry. Raises CorruptData."""
-    entry = decode_entry(index, b"" if payload[:1] == _ARRAY_OF_ONE else payload)
+    entry = decode_entry(index, b"" if is_in_use(payload) else payload)
     return entry.stamp_ms, entry.behind_ms
