@@ -514,17 +514,27 @@ class PeerBus:
         """Send all queued messages. Return, for each peer, those that were dropped because its socket's queue was
         full.
         """
-        lacks_peers = self._unidentified or len(self.connected) < len(self._addresses)
-        if self._resolver.is_resolving or self._probes or (lacks_peers and monotonic_ns() >= self._next_resolve_ns):
-            self._refresh_addresses()
+        if (
+            self._unidentified
+            or self._probes
+            or self._resolver.is_resolving
+            or len(self.connected) < len(self._addresses)
+        ):
+            self._settle_connections()
         if self._outgoing:
             for peer, items in self._outgoing.items():
                 self._transmit(peer, items)
             self._outgoing = {}
-        for peer in self._unidentified:
-            self._waiter.note_send(self._links[peer].dealer)
         dropped, self._dropped = self._dropped, {}
         return dropped
+
+    def _settle_connections(self) -> None:
+        """Continue to connect to the peers that are disconnected, unverified or unidentified."""
+        lacks_peers = self._unidentified or len(self.connected) < len(self._addresses)
+        if self._resolver.is_resolving or self._probes or (lacks_peers and monotonic_ns() >= self._next_resolve_ns):
+            self._refresh_addresses()
+        for peer in self._unidentified:
+            self._waiter.note_send(self._links[peer].dealer)
 
     def _transmit(self, peer: NodeId, items: list[PeerItem]) -> None:
         assert self._sender is not None

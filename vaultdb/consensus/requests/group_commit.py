@@ -83,7 +83,8 @@ class GroupCommit:
         Each is given as (id of the proposing node, whether it is asynchronous, payload). Call this in every iteration
         of the event loop while proposals are waiting or `expected` is not 0.
         """
-        if not proposals and not self.expected:
+        is_all_committed = not self._uncommitted or self._uncommitted[-1][0] <= commit_index
+        if not self.expected and (not proposals or (is_all_committed and len(proposals) < _ORIGINS_MIN)):
             self.wakes_at_ns = None
             return False
         group, wait_ns = group_of(proposals), min(_WAIT_FACTOR * self._entry_ns, WAIT_NS_MAX)
