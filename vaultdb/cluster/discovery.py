@@ -2,23 +2,20 @@
 
 The search starts with the configured nodes and with joined nodes that have their data on this machine
 (`identity.json`). If none of these reports the membership, it tries the members that an earlier command of this user
-found. Those are cached in `$XDG_CACHE_HOME/vaultdb` (`~/.cache/vaultdb`) whenever they differ from the configuration.
-It also tries those that the archiver and the monitor know. The answer of such a node on a loopback address only counts
-while it has the cached cluster id, because local clusters share their names and ports. Elsewhere, a new id means that
-the cluster was recovered.
+found, and those that the archiver and the monitor know (`net/known_members.py`). The answer of such a node on a
+loopback address only counts while it has the cached cluster id, because local clusters share their names and ports.
+Elsewhere, a new id means that the cluster was recovered.
 """
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
-import json
 import os
 import shlex
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from vaultdb import config as configuration
 from vaultdb.cluster import view
@@ -29,20 +26,12 @@ from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ConfigInvalid, IoFailed, WrongIdentity
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.net import hosts, known_members
-from vaultdb.supervisor import status
 
 _SOURCE = "the members of the cluster"
 _ROUNDS_MAX = 5
 """The maximum number of times that newly learned members are probed. Once may not be enough, because a node that was
 down only knows an old membership.
 """
-
-
-class CachedMembers(NamedTuple):
-    """The members that an earlier command found, as stored in the cache file."""
-
-    cluster_id: str
-    members: tuple[NodeAddress, ...]
 
 
 def with_joined(config: Config) -> Config:
@@ -76,7 +65,8 @@ def with_remembered(config: Config) -> Config:
 
 
 def _remembered(config: Config) -> list[NodeAddress]:
-    return [*known_members.load(config, config.history_path), *known_members.load(config, config.scratch_path)]
+    directories = (config.history_path, config.scratch_path)
+    return [member for directory in directories for member in known_members.load(config, directory).members]
 
 
 def with_nodes(config: Config, nodes: Iterable[NodeAddress]) -> Config:
@@ -147,10 +137,10 @@ def discover(config: Config) -> ClusterView:
 
     observed = probe_all(config.nodes)
     membership = _newest_membership(observed)
-    cached = _read_cache(config)
+    cached = known_members.load(config, None)
     if membership is None:
-        cluster_id, earlier = cached or ("", ())
-        others = probe_all(one for one in dict.fromkeys((*earlier, *_remembered(config))) if one not in config.nodes)
+        earlier, cluster_id = dict.fromkeys((*cached.members, *_remembered(config))), cached.cluster_id
+        others = probe_all(one for one in earlier if one not in config.nodes)
         observed += [one for one in others if one.cluster_id == cluster_id or (one.answer and one.observation.host)]
         membership = _newest_membership(observed)
     if membership is None:
@@ -164,8 +154,9 @@ def discover(config: Config) -> ClusterView:
             break
         observed += probe_all(missing)
         membership = _newest_membership(observed) or membership
-    if len(members := member_addresses(membership)) == len(membership["members"]):
-        _write_cache(config, CachedMembers(membership["cluster_id"], tuple(members)), cached)
+    members = member_addresses(membership)
+    if len(members) == len(membership["members"]) and (cached.members or {*members} != {*config.nodes}):
+        known_members.save(config, None, members, membership["cluster_id"])
     return ClusterView(_members_of(membership, observed))
 
 
@@ -223,33 +214,3 @@ def endpoints(config: Config) -> tuple[Config, list[tuple[str, int]]]:
     return with_nodes(config, [one.node.me for one in observed]), [
         (one.node.me.host, one.node.me.http_port) for one in ordered
     ]
-
-
-# The cache file.
-
-
-def _cache_path(config: Config) -> Path:
-    """Return the cache file's path, which differs for each configuration, so that clusters are never mixed up."""
-    candidates = [config.cluster.name, str(config.data_path), [asdict(address) for address in config.nodes]]
-    digest = hashlib.blake2b(json.dumps(candidates).encode(), digest_size=8).hexdigest()
-    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    return Path(base) / "vaultdb" / f"{config.cluster.name}-{digest}.json"
-
-
-def _read_cache(config: Config) -> CachedMembers | None:
-    record = status.read(_cache_path(config)) or {}
-    try:
-        members = tuple(configuration.node_address(row, _SOURCE) for row in record["members"])
-        return CachedMembers(str(record["cluster_id"]), members)
-    except (KeyError, TypeError, ConfigInvalid):
-        return None
-
-
-def _write_cache(config: Config, found: CachedMembers, before: CachedMembers | None) -> None:
-    """Cache the members, unless the cache or the configuration already has them. Write errors are ignored."""
-    if found == before or (before is None and set(found.members) == set(config.nodes)):
-        return
-    path = _cache_path(config)
-    with contextlib.suppress(OSError):
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    status.write(path, {"cluster_id": found.cluster_id, "members": [asdict(address) for address in found.members]})

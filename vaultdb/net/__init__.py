@@ -3,7 +3,7 @@
 hosts.py           parses addresses and opens listening sockets
 dns.py             resolves names without blocking
 listen_address.py  finds the addresses on which a node listens
-known_members.py   remembers the members' addresses for the archiver and the monitor
+known_members.py   remembers the members' addresses for the commands, the archiver and the monitor
 topology.py        calculates what broken links between nodes mean for a quorum
 tls.py             the client side of TLS
 certificates.py    the server side of TLS

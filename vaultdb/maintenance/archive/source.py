@@ -151,7 +151,7 @@ class ClusterSource:
 
     def _remembered(self) -> list[NodeAddress]:
         """Return the members that are known only from an earlier run, or from a node on this machine."""
-        members = known_members.load(self._config, self._config.scratch_path)
+        members = known_members.load(self._config, self._config.scratch_path).members
         return [member for member in members if (member.host, member.http_port) not in self._addresses()]
 
     def _request(self, method: str, path: str) -> Response:
