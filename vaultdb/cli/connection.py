@@ -126,7 +126,7 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     security = configuration.security
     tokens.find(security.token_file)  # fail early if the token is missing, since no node would report its status
     found = discovery.discover(configuration)
-    seen = [one for one in found.nodes if one.answer is not None or one.observation.rejects_token]
+    seen = [one for one in found.nodes if one.status is not None or one.observation.rejects_token]
     if not seen:
         if running := [one for one in found.nodes if one.error and (one.supervisor or one.error.status)]:
             raise Unavailable(f"the status request to {running[0].node.name} failed: {running[0].error}")

@@ -15,16 +15,17 @@ import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from vaultdb import config as configuration
 from vaultdb.cluster import view
-from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
+from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.cluster.record import data_dirs_on_ports_of
 from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ConfigInvalid, IoFailed, WrongIdentity
 from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.node_status import member_address
+from vaultdb.health.status_model import Members
 from vaultdb.net import hosts, known_members
 
 _SOURCE = "the members of the cluster"
@@ -141,13 +142,13 @@ def discover(config: Config) -> ClusterView:
     if membership is None:
         earlier, cluster_id = dict.fromkeys((*cached.members, *_remembered(config))), cached.cluster_id
         others = probe_all(one for one in earlier if one not in config.nodes)
-        observed += [one for one in others if one.cluster_id == cluster_id or (one.answer and one.observation.host)]
+        observed += [one for one in others if one.cluster_id == cluster_id or (one.status and one.observation.host)]
         membership = _newest_membership(observed)
     if membership is None:
         return ClusterView(observed[: len(config.nodes)])
 
     for _ in range(_ROUNDS_MAX):
-        answered = {one.node.id for one in observed if one.answer is not None}
+        answered = {one.node.id for one in observed if one.status is not None}
         probed = {one.node.me for one in observed}
         missing = [one for one in member_addresses(membership) if one.id not in answered and one not in probed]
         if not missing:
@@ -155,52 +156,46 @@ def discover(config: Config) -> ClusterView:
         observed += probe_all(missing)
         membership = _newest_membership(observed) or membership
     members = member_addresses(membership)
-    if len(members) == len(membership["members"]) and (cached.members or {*members} != {*config.nodes}):
-        known_members.save(config, None, members, membership["cluster_id"])
+    if len(members) == len(membership.members) and (cached.members or {*members} != {*config.nodes}):
+        known_members.save(config, None, members, membership.cluster_id)
     return ClusterView(_members_of(membership, observed))
 
 
 def _verify_identity(observed: ProbedNode) -> ProbedNode:
     """Discard the node's status if it came from another node or cluster that has taken over its address."""
-    answer, node = observed.answer or {}, observed.node
-    cluster = answer.get("cluster", node.config.cluster.name)
-    if cluster == node.config.cluster.name and answer.get("id", node.id) == node.id:
+    status, node = observed.status, observed.node
+    cluster = (status and status.cluster) or node.config.cluster.name
+    if status is None or (cluster == node.config.cluster.name and status.id in (None, node.id)):
         return observed
-    return replace(
-        observed,
-        answer=None,
-        error=NoAnswer(f"its address is in use by {answer.get('node')} of the cluster {cluster!r}"),
-    )
+    error = NoAnswer(f"its address is in use by {status.node} of the cluster {cluster!r}")
+    return replace(observed, answer=None, error=error)
 
 
-def _newest_membership(observed: Sequence[ProbedNode]) -> dict[str, Any] | None:
+def _newest_membership(observed: Sequence[ProbedNode]) -> Members | None:
     """Return the reported membership with the highest log index, or None if no node reported one. Reports from ready
     nodes are preferred, because a node that is not ready may have been removed from the cluster.
     """
-    candidates = [(one.serves, int(one.membership["index"]), one.membership) for one in observed if one.membership]
-    candidates = [one for one in candidates if one[2].get("cluster_id") and one[2]["members"]]
+    candidates = [
+        (one.serves, one.membership.index or 0, one.membership) for one in observed if one.membership and one.cluster_id
+    ]
     return max(candidates, key=lambda one: one[:2])[2] if candidates else None
 
 
-def member_addresses(membership: dict[str, Any]) -> list[NodeAddress]:
+def member_addresses(membership: Members) -> list[NodeAddress]:
     """Return the addresses of the members, leaving out those whose address the cluster does not know yet."""
-    rows = [row for row in membership["members"] if row["host"] is not None]
-    return [
-        configuration.node_address({name: row[name] for name in ("id", "name", *ADDRESS_FIELDS)}, _SOURCE)
-        for row in rows
-    ]
+    return [member_address(one, _SOURCE) for one in membership.members if one.host is not None]
 
 
-def _members_of(membership: dict[str, Any], observed: Sequence[ProbedNode]) -> list[ProbedNode]:
+def _members_of(membership: Members, observed: Sequence[ProbedNode]) -> list[ProbedNode]:
     """Return a probe result for each member, and for each running node that is not a member, sorted by node id."""
     found: dict[int, ProbedNode] = {}
-    names = {row["name"] for row in membership["members"]}
-    ids = {row["id"] for row in membership["members"]}
+    names = {member.name for member in membership.members}
+    ids = {member.id for member in membership.members}
     for one in observed:
         node = one.node
-        runs = one.answer is not None or one.supervisor is not None
+        runs = one.status is not None or one.supervisor is not None
         is_member = node.id in ids or (runs and node.name not in names)
-        if is_member and (node.id not in found or (runs and found[node.id].answer is None)):
+        if is_member and (node.id not in found or (runs and found[node.id].status is None)):
             found[node.id] = one
     return [found[node_id] for node_id in sorted(found)]
 
@@ -210,7 +205,7 @@ def endpoints(config: Config) -> tuple[Config, list[tuple[str, int]]]:
     ready nodes first, then the other nodes that answered, then the rest.
     """
     observed = discover(config).nodes
-    ordered = sorted(observed, key=lambda one: (not one.serves, one.answer is None))
+    ordered = sorted(observed, key=lambda one: (not one.serves, one.status is None))
     return with_nodes(config, [one.node.me for one in observed]), [
         (one.node.me.host, one.node.me.http_port) for one in ordered
     ]

@@ -353,7 +353,7 @@ def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
     """Return the result to show for the clock check when no difference between clocks was found. It is a warning if the
     cluster has nodes on other machines and none of them answered, because the clocks could not be compared.
     """
-    answering = [view.node for view in others if view.answer is not None]
+    answering = [view.node for view in others if view.status is not None]
     if answering or not others:
         message = f"in sync with {_names(answering)}" if answering else "all nodes are on this machine"
         return DoctorCheck("clocks", CheckLevel.OK, message)

@@ -68,7 +68,7 @@ class ClusterExpansion:
 
     def step(self, observed: view.ClusterView) -> None:
         """Add or promote at most one node. `observed` holds the results of a recent probe of the nodes."""
-        members = {member["id"]: member for member in observed.members}
+        members = {member.id: member for member in observed.members}
         if _obstacle(observed):
             return
         waiting = {node.node.id for node in observed.nodes if node.is_waiting_to_join}
@@ -83,12 +83,12 @@ class ClusterExpansion:
                 message = f"{node.name} has no data: it is joining the cluster{outlook}"
                 self._submit({"change": "add", **asdict(node.me)}, node, message)
                 return
-            is_done = member is None or member["role"] != "learner" or (stays_learner and member["caught_up"])
+            is_done = member is None or member.role != "learner" or (stays_learner and member.caught_up)
             if node.id in self._learners and is_done:
                 self._learners.remove(node.id)
                 with contextlib.suppress(OSError):
                     _marker_path(node).unlink(missing_ok=True)
-            elif node.id in self._learners and member is not None and member["caught_up"]:
+            elif node.id in self._learners and member is not None and member.caught_up:
                 message = f"{node.name} has caught up, and is now a voter"
                 self._submit({"change": "promote", "id": node.id}, node, message)
                 return
@@ -137,7 +137,7 @@ def _marker_path(node: NodeConfig) -> Path:
 def _check_token(members: list[view.ProbedNode]) -> None:
     """Raise Unavailable if the token prevents this command from seeing the cluster."""
     refusing = [node for node in members if node.observation.rejects_token]
-    if refusing and not any(node.answer for node in members):
+    if refusing and not any(node.status for node in members):
         raise Unavailable(
             f"{refusing[0].node.name} denied access ({refusing[0].error}). Use the root token, or create one with the"
             ' "members" and "metrics" rights; after a recovery or restore, older tokens may be invalid'
@@ -159,18 +159,14 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
 
     def state(observed: view.ClusterView) -> list[Any]:
         """Return the node's progress as reported by itself and by the leader. The node may not accept tokens yet."""
-        reported = [
-            (node.activity, (node.answer or {}).get("commit_index"))
-            for node in observed.nodes
-            if node.node.name == name
-        ]
-        return [*reported, *(member.get("match_index") for member in observed.members if member["name"] == name)]
+        reported = [(node.activity, node.progress["commit_index"]) for node in observed.nodes if node.node.name == name]
+        return [*reported, *(member.match_index for member in observed.members if member.name == name)]
 
     def is_settled(observed: view.ClusterView) -> bool:
         """Return whether the node is already a member or reports an error. A node in the role "waiting" does not count
         as reporting an error, because it may just not have found the cluster yet.
         """
-        is_member = any(member["name"] == name for member in observed.members)
+        is_member = any(member.name == name for member in observed.members)
         reported = [node for node in observed.nodes if node.node.name == name]
         return is_member or any(node.notice and node.role != "waiting" for node in reported)
 

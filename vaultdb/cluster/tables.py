@@ -14,6 +14,7 @@ from vaultdb import limits
 from vaultdb.cluster.view import ClusterView, member_role
 from vaultdb.config import Config
 from vaultdb.health.findings import duration
+from vaultdb.health.status_model import ProcessStatus
 from vaultdb.net import hosts
 
 _ROLE_STYLES = {"leader": "bold green", "follower": "green", "down": "red", "failed": "bold red"}
@@ -43,8 +44,7 @@ def nodes(view: ClusterView) -> Table:
         table.add_column(heading, justify="right", no_wrap=True)
     learners = view.learners
     for node in view.nodes:
-        answer = node.answer or {}
-        numbers = [_cell(answer.get(name)) for name in ("term", "commit_index", "applied_index")]
+        numbers = map(_cell, node.progress.values())
         style = _ROLE_STYLES.get(node.role if node.not_ready_reason is None else "", "yellow")
         activity = node.activity
         if kind := learners.get(node.node.id):
@@ -62,13 +62,13 @@ def processes(view: ClusterView) -> Table:
     for heading in ("pid", "uptime", "restarts", "memory", "cpu"):
         table.add_column(heading, justify="right", no_wrap=True)
     for node in view.nodes:
-        for process in node.processes:
+        for process in node.observation.processes:
             table.add_row(node.node.name, *_process_cells(process))
     return table
 
 
 def total_memory(view: ClusterView) -> str:
-    total = sum(_memory(process) for node in view.nodes for process in node.processes)
+    total = sum(process.memory_bytes or 0 for node in view.nodes for process in node.observation.processes)
     return f"memory of all processes: {total / limits.MIB:.0f} MiB (proportional)"
 
 
@@ -154,20 +154,16 @@ def _yes_or_no(value: bool | None) -> str:
     return "-" if value is None else "yes" if value else "no"
 
 
-def _process_cells(process: dict[str, Any]) -> list[str]:
+def _process_cells(process: ProcessStatus) -> list[str]:
     return [
-        str(process.get("name")),
-        str(process.get("state")),
-        _cell(process.get("pid")),
-        duration(float(process.get("uptime_s") or 0)),
-        _cell(process.get("restarts")),
-        f"{_memory(process) / limits.MIB:.1f} MiB",
-        f"{float(process.get('cpu_percent') or 0):.0f} %",
+        process.name,
+        str(process.state),
+        _cell(process.pid),
+        duration(process.uptime_s or 0),
+        _cell(process.restarts),
+        f"{(process.memory_bytes or 0) / limits.MIB:.1f} MiB",
+        f"{process.cpu_percent or 0:.0f} %",
     ]
-
-
-def _memory(process: dict[str, Any]) -> int:
-    return int(process.get("pss_bytes") or process.get("rss_bytes") or 0)
 
 
 def _cell(value: object) -> str:

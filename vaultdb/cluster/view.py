@@ -19,8 +19,9 @@ from vaultdb.client.node_http import BadResponse, NodeHttpClient
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode, Unavailable, Unknown
 from vaultdb.health.no_answer import NoAnswer
-from vaultdb.health.node_status import NodeStatus, parse_process, parse_service, parse_status
+from vaultdb.health.node_status import LEARNER, NodeStatus, parse_process, parse_service, parse_status
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer, clock_ahead_ms
+from vaultdb.health.status_model import Member, Members
 from vaultdb.net import tls, tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.supervisor import status
@@ -39,7 +40,7 @@ class ProbedNode:
 
     node: NodeConfig
     answer: dict[str, Any] | None
-    """The node's /status, or None if it gave none."""
+    """The node's unparsed /status, or None if it gave none."""
     supervisor: dict[str, Any] | None
     """The content of the supervisor's status file, or None if no supervisor of this node runs on this machine."""
     failure: str | None = None
@@ -74,9 +75,9 @@ class ProbedNode:
         if self.error is not None:
             over_http = self.error.observation(self.node.me)
         else:
-            over_http = NodeObservation(address=self.node.me, status=self.status, is_down=self.answer is None)
+            over_http = NodeObservation(address=self.node.me, status=self.status, is_down=self.status is None)
         # if it runs, the exit recorded in its status file is from an earlier run
-        is_running = self.answer is not None or over_http.refuses_status
+        is_running = self.status is not None or over_http.refuses_status
         return replace(
             over_http,
             error=self.failure or over_http.error,
@@ -90,8 +91,8 @@ class ProbedNode:
     @property
     def role(self) -> str:
         """The node's Raft role or, if it did not answer, a state such as "down"."""
-        if self.answer is not None:
-            return str(self.answer.get("role") or "no role")
+        if self.status is not None:
+            return self.status.role or "no role"
         if self.observation.rejects_token:
             return "token refused"
         if self.supervisor is not None:
@@ -107,12 +108,12 @@ class ProbedNode:
     @property
     def has_role(self) -> bool:
         """Whether the node reports a role, which it does once its consensus process has read the log."""
-        return (self.answer or {}).get("role") is not None
+        return self.status is not None and self.status.role is not None
 
     @property
     def is_starting(self) -> bool:
         """Whether the node runs on this machine, but its consensus process does not answer yet."""
-        return self.supervisor is not None and not (self.answer or {}).get("consensus")
+        return self.supervisor is not None and (self.status is None or not self.status.consensus_serves)
 
     @property
     def activity(self) -> str:
@@ -136,18 +137,21 @@ class ProbedNode:
         return None if self.status is None else self.status.cluster_id
 
     @property
-    def membership(self) -> dict[str, Any] | None:
-        """The unparsed membership from the node's status, with the fields `cluster_id`, `index` and `members`."""
-        return ((self.answer or {}).get("consensus") or {}).get("membership") or None
+    def membership(self) -> Members | None:
+        """The membership in the node's status, or None if that lists no members."""
+        return self.status.members if self.status is not None and self.status.members.members else None
+
+    @property
+    def progress(self) -> dict[str, int | None]:
+        """The node's term, commit index and applied index. Those that it has not reported are None."""
+        return {name: getattr(self.status, name, None) for name in ("term", "commit_index", "applied_index")}
 
     def to_json(self) -> dict[str, Any]:
         """Return the node's entry in `vaultdb status --json`."""
-        answer = self.answer or {}
-        fields = {name: answer.get(name) for name in ("term", "commit_index", "applied_index")}
         return {
-            "node": self.node.name, "id": self.node.id, "http": self.node.http_url, "role": self.role, **fields,
+            "node": self.node.name, "id": self.node.id, "http": self.node.http_url, "role": self.role, **self.progress,
             "ready": self.serves, "not_ready_reason": self.not_ready_reason or (self.error and str(self.error)),
-            "not_ready_ms": answer.get("not_ready_ms"),
+            "not_ready_ms": self.status and self.status.document.not_ready_ms,
             "failure": self.failure, "processes": self.processes,
         }  # fmt: skip
 
@@ -163,40 +167,30 @@ class ClusterView:
         return ClusterObservation(tuple(probed.observation for probed in self.nodes), wall_ms(), observer or Observer())
 
     @property
-    def leader_answer(self) -> dict[str, Any] | None:
-        """The /status of the leader or, if it did not answer, of one of its followers. None if there is no leader."""
-        leader = self.observation().leader
-        if leader is None:
-            return None
-        reporters = [
-            probed
-            for probed in self.nodes
-            if probed.status is not None and leader.node_id in (probed.node.id, probed.status.leader_id)
-        ]
-        return max(reporters, key=lambda probed: probed.node.id == leader.node_id).answer
-
-    @property
     def leader_name(self) -> str | None:
         cluster = self.observation()
         if cluster.leader is None:
             return None
-        names = {member["id"]: member["name"] for member in self.members if member["name"]}
-        return str(names.get(cluster.leader.node_id) or cluster.name_of(cluster.leader.node_id))
+        names = {member.id: member.name for member in self.members}
+        return names.get(cluster.leader.node_id) or cluster.name_of(cluster.leader.node_id)
 
     @property
-    def members(self) -> list[dict[str, Any]]:
-        """The cluster's members as the leader reports them or, if it did not answer, as one of its followers does. The
-        list is empty if there is no leader.
+    def members(self) -> Sequence[Member]:
+        """The cluster's members as the leader reports them or, if it did not answer, as one of its followers does.
+        There are none if there is no leader.
         """
-        membership = ((self.leader_answer or {}).get("consensus") or {}).get("membership") or {}
-        return list(membership.get("members") or [])
+        cluster = self.observation()
+        if cluster.leader is None:
+            return ()
+        followers = (status for status in cluster.statuses.values() if status.leader_id == cluster.leader.node_id)
+        return (cluster.leader_status or next(followers)).members.members
 
     @property
     def learners(self) -> dict[int, str]:
         """Maps the id of each member without a vote to "learner" or "spare". This does not need a leader."""
         reported = [probed.membership for probed in self.nodes if probed.membership]
-        rows = self.members or max(reported, key=lambda one: one.get("index") or 0, default={}).get("members", ())
-        return {row["id"]: member_role(row) for row in rows if row.get("role") == "learner"}
+        members = self.members or (max(reported, key=lambda one: one.index or 0).members if reported else ())
+        return {one.id: "spare" if one.spare else LEARNER for one in members if one.role == LEARNER}
 
     @property
     def lacks_quorum(self) -> bool:
@@ -219,11 +213,11 @@ class ClusterView:
 
     def all_serve_except(self, missing: Collection[int] = ()) -> bool:
         """Return whether there is a leader and all nodes are ready, ignoring the ids in `missing` and removed nodes."""
-        ids = {member["id"] for member in self.members}
+        ids = {member.id for member in self.members}
         expected = [
             probed for probed in self.nodes if probed.node.id not in missing and (not ids or probed.node.id in ids)
         ]
-        return self.leader_answer is not None and all(probed.serves for probed in expected)
+        return self.observation().leader is not None and all(probed.serves for probed in expected)
 
 
 def member_role(row: dict[str, Any]) -> str:

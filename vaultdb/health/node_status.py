@@ -17,6 +17,7 @@ from vaultdb.health.status_model import (
     ApiStatus,
     ConsensusStatus,
     MachineInfo,
+    Member,
     Members,
     ProcessStatus,
     ServiceInfo,
@@ -178,6 +179,11 @@ def parse_service(raw: object) -> Service | None:
     return None
 
 
+def member_address(member: Member, source: str = "a member") -> NodeAddress:
+    """Return the member's name and addresses. Raises ConfigInvalid, which names `source`, if one is invalid."""
+    return node_address({name: getattr(member, name) for name in _ADDRESS_FIELDS}, source)
+
+
 def _bounded(value: Any, name: str = "", depth: int = 0) -> Any:
     """Return a copy of the JSON field `name` that is safe to keep and display. What cannot be cut becomes None."""
     if isinstance(value, (int, float)):
@@ -202,15 +208,7 @@ def _membership_of(members: Members) -> MembershipInfo | None:
     if members.index is None or not 0 < len(members.members) <= MEMBERS_MAX:
         return None
     try:
-        found = [
-            MemberInfo(
-                node_address({name: getattr(one, name) for name in _ADDRESS_FIELDS}, "a member"),
-                one.role,
-                one.spare,
-                one.site,
-            )
-            for one in members.members
-        ]
+        found = [MemberInfo(member_address(one), one.role, one.spare, one.site) for one in members.members]
     except ConfigInvalid:
         return None
     return MembershipInfo(members.index, tuple(found))

@@ -475,7 +475,7 @@ class ProcessStatus(_Part):
     @property
     def memory_bytes(self) -> int | None:
         """The proportional set size if it is known, and otherwise the resident set size."""
-        return self.rss_bytes if self.pss_bytes is None else self.pss_bytes
+        return self.pss_bytes or self.rss_bytes
 
     @property
     def last_exit(self) -> str | None:

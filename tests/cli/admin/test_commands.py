@@ -130,7 +130,7 @@ def test_a_leader_is_recognized_before_it_reports_itself_as_leader(cluster: Laun
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "leader", "term": 2, "consensus": {"membership": {"members": [row(0, "node0", 1)]}}}
     seen = view.ClusterView([view.ProbedNode(loaded.node(0), answer, None)])
-    assert (seen.leader_name, [member["name"] for member in seen.members]) == ("node0", ["node0"])
+    assert (seen.leader_name, [member.name for member in seen.members]) == ("node0", ["node0"])
 
 
 def test_voters_are_reported_missing_only_when_no_node_is_still_starting(cluster: LaunchedCluster) -> None:

@@ -155,7 +155,7 @@ def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
         for one in seen
         if one.node.name not in launched
         and one.supervisor is None
-        and (one.answer is not None or one.observation.refuses_status)
+        and (one.status is not None or one.observation.refuses_status)
     ]
 
 

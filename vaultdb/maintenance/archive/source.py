@@ -16,6 +16,7 @@ from vaultdb.client.node_http import NodeHttpClient, Response
 from vaultdb.cluster.discovery import member_addresses
 from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import Compacted, ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, VaultError
+from vaultdb.health.status_model import Members
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.net import hosts, known_members, tokens
 from vaultdb.net.tls import trust_of
@@ -113,14 +114,14 @@ class ClusterSource:
 
     def refresh_members(self) -> list[str]:
         """Update the members' addresses, go back to the wanted member, and return the members' names."""
-        document = self._fetch_members()
-        rows = document["members"]
-        if members := member_addresses(document):
+        membership = self._fetch_members()
+        if members := member_addresses(membership):
             self._members = {member.id: (member.host, member.http_port) for member in members}
             known_members.save(self._config, self._config.scratch_path, members)
-        self._wanted_id = next((row["id"] for row in rows if self._wanted in (str(row["name"]), str(row["id"]))), None)
+        names = {one.id: str(one.name) for one in membership.members}
+        self._wanted_id = next((one for one, name in names.items() if self._wanted in (name, str(one))), None)
         self._preferred = self._wanted_address() or self._preferred
-        return [str(row["name"]) for row in rows]
+        return [*names.values()]
 
     def backup(self, node_id: int | None) -> HTTPResponse:
         """Start a backup, if possible on the wanted member, or else on the node `node_id`. Only backups of one node
@@ -138,15 +139,16 @@ class ClusterSource:
         found = self._admin([address], _DIGEST_TIMEOUT_S).digest()
         return StateHash(found["applied_index"], found["revision"], found["digest"], hosts.with_port(*address))
 
-    def _fetch_members(self) -> dict[str, Any]:
+    def _fetch_members(self) -> Members:
         try:
-            return self._admin(self._addresses(), _REPORT_TIMEOUT_S).members()
+            return Members.from_json(self._admin(self._addresses(), _REPORT_TIMEOUT_S).members())
         except Unavailable:
             for member in self._remembered():
                 with contextlib.suppress(VaultError):
-                    document = self._admin([(member.host, member.http_port)], _REPORT_TIMEOUT_S).members()
-                    if member in member_addresses(document):  # Another node may have taken over the address.
-                        return document
+                    admin = self._admin([(member.host, member.http_port)], _REPORT_TIMEOUT_S)
+                    found = Members.from_json(admin.members())
+                    if member in member_addresses(found):  # Another node may have taken over the address.
+                        return found
             raise
 
     def _remembered(self) -> list[NodeAddress]:
