@@ -114,6 +114,7 @@ class ClusterAdmin:
         return self._request_any("POST", _TOKENS_PATH, wanted)
 
     def revoke_token(self, name: str) -> Document:
+        """Revoke a token."""
         return self._request_any("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
 
     def limit_token(self, name: str, limits: Document) -> Document:
@@ -139,6 +140,7 @@ class ClusterAdmin:
         return self._request_any("POST", f"{_ROLES_PATH}/{quote(name, safe='')}/limits", limits)
 
     def delete_role(self, name: str) -> Document:
+        """Delete a role that no token uses."""
         return self._request_any("DELETE", f"{_ROLES_PATH}/{quote(name, safe='')}")
 
     def backup(self) -> http.client.HTTPResponse:
