@@ -4,6 +4,10 @@
     python -m bench NAME --help      describe one, with its options
     python -m bench NAME [options]   run it
 
+The benchmarks of a cluster's performance measure the compiled build, which they create in build/compiled if it is
+missing or out of date. All others run the sources. BENCH_PROGRAM=DIRECTORY selects another source tree for the nodes,
+so BENCH_PROGRAM=. measures the sources.
+
 A benchmark's module is imported only when it runs, so this file needs nothing but the standard library.
 """
 
@@ -34,10 +38,11 @@ class Benchmark(NamedTuple):
     """Programs to install first if they are missing and the user is root, as `program:Debian package`."""
 
 
+_ON_COMPILED_BUILD = "Performance of a cluster"
 GROUPS = {
-    "Performance of a cluster": {
+    _ON_COMPILED_BUILD: {
         "ycsb": Benchmark(
-            "perf.ycsb.main", "YCSB workloads, compared with etcd and Redis or a commit", (*_OTHER_STORES, *_COMPILER)
+            "perf.ycsb.main", "YCSB workloads, beside other stores or a commit", (*_OTHER_STORES, *_COMPILER)
         ),
         "h2load": Benchmark(
             "perf.ycsb.h2load",
@@ -67,7 +72,6 @@ GROUPS = {
         "trading-day": Benchmark("perf.trading_day.main", "latency, CPU, memory and disk writes over 20 minutes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
-        "bytecodes": Benchmark("perf.bytecodes.main", "Python bytecodes per put, by process and function"),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
         "large-data": Benchmark(
@@ -76,7 +80,8 @@ GROUPS = {
         "undo": Benchmark("perf.undo", "exporting and reverting many deleted keys"),
         "snapshot-transfer": Benchmark("perf.snapshot_transfer", "write latency while a follower gets a snapshot"),
     },
-    "Performance of one component": {
+    "Performance of the sources": {
+        "bytecodes": Benchmark("perf.bytecodes.main", "Python bytecodes per request, by process and function"),
         "storage": Benchmark("perf.storage", "applying and reading in the storage process"),
         "many-keys": Benchmark("perf.many_keys", "storage as it grows to ten million keys"),
         "scan": Benchmark("perf.scan", "streaming a range from the storage process"),
@@ -131,11 +136,19 @@ def listing() -> str:
     return "\n".join(lines)
 
 
+def program(name: str) -> Path:
+    """Return the source tree from which the nodes of a benchmark run."""
+    default = _ROOT / "build" / "compiled" if name in GROUPS[_ON_COMPILED_BUILD] else _ROOT
+    return Path(os.environ.get("BENCH_PROGRAM") or default).resolve()
+
+
 def run(name: str, options: list[str]) -> int:
     """Run a benchmark with these command-line options, and return its exit status."""
     benchmark = BENCHMARKS[name]
     # Without cached bytecode, every process of every node would compile all the modules that it imports.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    if name != "publish":  # It runs other benchmarks, each with its own default.
+        os.environ["BENCH_PROGRAM"] = str(program(name))
     is_restarted = os.environ.pop(_RESTARTED, None) is not None
     try:
         module = importlib.import_module(f"bench.{benchmark.module}")

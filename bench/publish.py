@@ -6,8 +6,8 @@
     python -m bench publish path/to/copy.md
 
 In each section that has a table, every `python -m bench NAME` in backticks is run, and the tables that these commands
-print replace those of the section. The line below the section's heading then names the release and the machine. Other
-text never changes, so compare it with the new figures.
+print replace those of the section. The line below the section's heading then names the release, its build and the
+machine. Other text never changes, so compare it with the new figures.
 
 Results are written even if a command fails, as it does when it misses a target, unless rows are missing. The exit
 status is 0 only if all commands succeeded; otherwise, read their output before you commit the page.
@@ -26,10 +26,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from bench.__main__ import program
 from bench.harness import tables
-from bench.harness.cluster import ROOT
+from bench.harness.builds import ROOT, is_compiled
 from bench.perf.trading_day import report as trading_day
-from bench.perf.ycsb import report
 from bench.perf.ycsb.main import sync_p50_ms
 from bench.scorecard import page as scorecard
 from vaultdb import __version__
@@ -37,7 +37,7 @@ from vaultdb import __version__
 PAGES = {name: ROOT / f"docs/measurements/{name}.md" for name in ("benchmarks", "reliability")}
 CONDITIONS = re.compile(r"\A\n\*VaultDB \d.*\*\n")
 """Matches the line at the start of a section that names the release and the machine."""
-_SELF_UPDATING = {report.HEADING, scorecard.HEADING, trading_day.HEADING}
+_SELF_UPDATING = {scorecard.HEADING, trading_day.HEADING}
 """The sections whose benchmarks take `--update PAGE` and write the page themselves, because they also draw a chart or
 save each row as soon as it is measured.
 """
@@ -70,7 +70,7 @@ def rewrite(page: Path, heading: str, benchmarks: list[list[str]]) -> bool:
 
     Raises ValueError, and leaves the section unchanged, if there are no complete results.
     """
-    old, line = _section(page, heading), conditions()
+    old = _section(page, heading)
     if heading in _SELF_UPDATING:
         status, _ = run([*benchmarks[0], "--update", str(page)])
         has_failed = status != 0
@@ -83,6 +83,7 @@ def rewrite(page: Path, heading: str, benchmarks: list[list[str]]) -> bool:
             if has_failed and tables.find(output).get(header, "").count("\n") < rows.count("\n"):
                 raise ValueError(f"a benchmark failed before it had printed all rows of the table {header}")
         tables.update(page, heading, output)
+    line = conditions(program(benchmarks[0][0]))
     before, title, after = page.read_text(encoding="utf-8").partition(f"\n## {heading}\n")
     page.write_text(f"{before}{title}\n{line}\n{CONDITIONS.sub('', after)}", encoding="utf-8")
     return not has_failed
@@ -92,9 +93,10 @@ def _section(page: Path, heading: str) -> str:
     return tables.sections(page.read_text(encoding="utf-8"))[heading]
 
 
-def conditions() -> str:
-    """Return the line that names this release and this machine."""
-    return f"*VaultDB {__version__}, {_python_build()}, {os.cpu_count()} cores, fdatasync {sync_p50_ms():.2f} ms*"
+def conditions(measured: Path) -> str:
+    """Return the line that names this release, the build in the directory `measured`, and this machine."""
+    release = f"VaultDB {__version__}, {'compiled' if is_compiled(measured) else 'source build'}"
+    return f"*{release}, {_python_build()}, {os.cpu_count()} cores, fdatasync {sync_p50_ms():.2f} ms*"
 
 
 def _python_build() -> str:

@@ -10,6 +10,7 @@ Each cluster class extends the one above it, so all have the interface of LocalC
 
 encrypted.py has two variants for tests of key management. etcd.py and sentinel.py run etcd and Redis for comparison.
 
+    builds.py                   selects the compiled build, the sources or another commit
     network.py, partition.py    cut links: with nftables, or without root through relays (redirect_ports.py)
     lossy_proxy.py              drops replies to clients
     disks.py, strace.py         file systems that fill up or lose power; system calls that fail or stall

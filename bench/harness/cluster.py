@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Self
 
 import psutil
 
+from bench.harness import builds
 from bench.harness.ports import free_ports
 from vaultdb import config
 from vaultdb.client.http import Connection
@@ -27,11 +28,7 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.net import tls, tokens
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
-ROOT = Path(__file__).parents[2]
-PROGRAM = Path(os.environ.get("BENCH_PROGRAM") or ROOT).resolve()
-"""The source tree from which nodes run by default. It is this checkout, unless the environment variable BENCH_PROGRAM
-names another, such as a compiled copy.
-"""
+ROOT = builds.ROOT
 _POLL_MS = 20
 TIMEOUT_MS = 120_000
 """The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
@@ -69,17 +66,6 @@ def kill_now(pids: Mapping[str, int], process: str | None = None) -> None:
         if process in (None, name):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-
-
-def checkout(commit: str, directory: Path) -> Path:
-    """Extract a commit of this repository into a new directory, and return the directory.
-
-    Raises CalledProcessError if the repository does not have the commit.
-    """
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
-    return directory
 
 
 def is_alive(pid: int | None) -> bool:
@@ -206,7 +192,7 @@ class LocalCluster(Cluster):
         *,
         settings: dict[str, str] | None = None,
         directory: Path | None = None,
-        program: Path = PROGRAM,
+        program: Path = builds.PROGRAM,
         host: str = "127.0.0.1",
         is_secure: bool = False,
     ) -> None:
@@ -217,7 +203,7 @@ class LocalCluster(Cluster):
         """
         self.nodes = nodes
         self.host = host
-        self._program = program
+        self._program = builds.prepared(program)
         self.directory = directory or Path(tempfile.mkdtemp(prefix="vdb"))
         self.base_port = free_ports(3 * 100 + nodes)
         self.monitor_port = self.base_port + 50
@@ -260,7 +246,7 @@ class LocalCluster(Cluster):
     def start(self) -> None:
         """Start the cluster, and return once it serves."""
         # Killed nodes must stay down. Earlier releases never restart them, and reject this setting.
-        stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
+        stays_down = ("--set", "cluster.self_healing=false") if self._program in (builds.PROGRAM, ROOT) else ()
         self._launch_and_wait(range(self.nodes), "start", "--detach", *stays_down)
 
     def wait_for_monitor(self) -> None:

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import IO
 
-from bench.harness.cluster import DEFAULT_PORTS, ROOT, checkout, kill_now
+from bench.harness.builds import checkout
+from bench.harness.cluster import DEFAULT_PORTS, ROOT, kill_now
 from bench.harness.hosts import HostCluster
 from vaultdb.errors import Unavailable
 

@@ -45,7 +45,7 @@ class Dialect(Protocol):
     """Encodes requests as bytes for one protocol, and provides the text that a correct reply contains."""
 
     protocol: str
-    """The name of the protocol for the load generator: "http", "grpc" or "redis"."""
+    """The name of the protocol for the load generator: "http", "grpc", "redis" or "waitaof"."""
     greeting: str
     """A command that is sent first on each connection, or an empty string."""
 
@@ -75,7 +75,7 @@ def requests(operations: Iterable[WorkloadOperation], dialect: Dialect) -> Itera
         if operation.kind in (READ, MODIFY):
             yield TapeRequest(kind, dialect.read(key), dialect.expected(key), is_part=operation.kind == MODIFY)
         if operation.kind in (UPDATE, INSERT, MODIFY):
-            yield TapeRequest(kind, dialect.write([key]))
+            yield TapeRequest(kind, dialect.write([key]), is_write=True)
 
 
 def http_request(method: str, path: str, body: str = "") -> bytes:
@@ -157,6 +157,12 @@ class RedisServerDialect(RespDialect):
 
     def __init__(self, level: str = "linearizable") -> None:  # noqa: ARG002
         super().__init__()
+
+
+class WaitaofDialect(RedisServerDialect):
+    """Encodes requests for a primary with four replicas. A write counts once WAITAOF has confirmed it on a majority."""
+
+    protocol = "waitaof"
 
 
 def redis_command(*words: str) -> bytes:

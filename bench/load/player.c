@@ -1,6 +1,6 @@
 // Sends prepared requests to servers, and reports the replies and their latencies. player.py compiles and runs it.
 //
-//   player FILE http|grpc|redis CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...
+//   player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...
 //
 // FILE holds the number of requests, an Entry for each request and one that marks the end, and then the bytes of all
 // requests. Every connection gets an equal part of the requests, starts at the fraction BEGIN (0 to 1) of that part, and
@@ -10,6 +10,11 @@
 //
 // If RATE is not 0, that many requests are due per second, on one connection after the other. Latency is then measured
 // from the time at which a request was due, so it includes any wait for the connection's previous request.
+//
+// With waitaof, the protocol is that of Redis, and a pipeline that has writes ends with one WAITAOF for a majority of five
+// servers. Its requests count as answered when that has succeeded. A WAIT precedes the WAITAOF, which otherwise often
+// takes a second in Valkey 9.1: a replica that gets a write together with the request for its position answers before it
+// has synced, and does not report again until its next heartbeat.
 //
 // For gRPC, a request consists of the HTTP/2 frames of one call, and this program fills in their stream id. Like etcd's
 // own client, it opens one socket per port, multiplexes the CONNECTIONS on these, compresses repeated headers, and sends
@@ -34,6 +39,7 @@
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/timerfd.h>
+#include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -44,11 +50,13 @@ enum { FRAME_HEAD = 9, DATA = 0, HEADERS = 1, RST_STREAM = 3, GOAWAY = 7, END_ST
 // of blocks that fit in that table.
 enum { FIELDS = 6, DYNAMIC_INDEX = 62, BLOCKS_MAX = 8 };
 static const uint32_t RESULT = 0xffffffff;
+static char WAITAOF[] = "WAIT 2 0\r\nWAITAOF 1 2 0\r\n";
 
 typedef struct {
   uint32_t at;      // the offset of the request's bytes
   uint16_t kind;    // below KINDS; latencies are reported for each kind
-  uint16_t is_part; // the operation ends with the next request, which is sent when this one is answered
+  uint8_t is_part;  // the operation ends with the next request, which is sent when this one is answered
+  uint8_t is_write;
 } Entry;
 
 // A socket that carries the gRPC calls of several Connections.
@@ -67,6 +75,7 @@ typedef struct {
   uint32_t open, sent;       // the number of requests in flight, and the first request of the last batch
   uint32_t stream;           // the stream id of its gRPC call, in network byte order
   int is_done;
+  int has_waitaof;           // whether WAITAOF follows the requests in flight
   uint64_t begun_ns, due_ns; // when the requests in flight began, and when the next one is due if there is a RATE
   char *answer;
   size_t bytes;
@@ -77,7 +86,7 @@ static const char *requests;
 static size_t (*parse_answer)(const char *text, size_t bytes, int *is_good);
 static Connection clients[CONNECTIONS_MAX];
 static Channel *channels; // client N uses channel N % channel_count
-static uint32_t connections, channel_count, pipeline, busy;
+static uint32_t connections, channel_count, pipeline, busy, uses_waitaof;
 static uint64_t begun_ns;  // when the warm-up ends
 static uint64_t end_ns;    // when the run ends, or UINT64_MAX if each request is sent once
 static uint64_t period_ns; // the time between the requests of one connection, or 0 without a RATE
@@ -213,9 +222,14 @@ static void send_batch(Connection *client) {
   client->next += client->open;
   size_t bytes = entries[client->next].at - entries[client->sent].at;
   if (client->sent == client->first || !entries[client->sent - 1].is_part) client->begun_ns = now_ns();
+  for (uint32_t number = client->sent; uses_waitaof && number < client->next; number++)
+    if (entries[number].is_write) client->has_waitaof = 1;
   const char *text = requests + entries[client->sent].at;
   if (client->channel) queue_call(client, text, bytes);
-  else send_all(client->socket, text, bytes);
+  else if (!client->has_waitaof) send_all(client->socket, text, bytes);
+  else if (writev(client->socket, (struct iovec[]){{(char *)text, bytes}, {WAITAOF, strlen(WAITAOF)}}, 2) !=
+           (ssize_t)(bytes + strlen(WAITAOF)))
+    fail("a request could not be sent: %m");
 }
 
 // Sends the next batch if the connection is idle and the batch is due, or notes that the connection is done.
@@ -238,8 +252,26 @@ static void receive(int socket, char *buffer, size_t *bytes) {
   *bytes += got;
 }
 
+// Returns 0 until the replies to the whole batch have arrived. Then checks that of WAITAOF, and removes it and WAIT's.
+static int confirm(Connection *client) {
+  size_t at = 0, length = 0, requests_end = 0;
+  int is_good, local, replicas;
+  for (uint32_t number = 0; number < client->open + 2; number++, at += length) {
+    if (number == client->open) requests_end = at;
+    if (at == client->bytes || !(length = redis_answer(client->answer + at, client->bytes - at, &is_good))) return 0;
+  }
+  char *reply = client->answer + at - length;
+  reply[length - 1] = 0;
+  if (sscanf(reply, "*2 :%d :%d", &local, &replicas) != 2 || local < 1 || replicas < 2)
+    fail("WAITAOF has not confirmed a majority: %s", reply);
+  client->bytes = requests_end;
+  client->has_waitaof = 0;
+  return 1;
+}
+
 // Counts the complete replies that a client has received, and sends its next requests.
 static void handle_answers(Connection *client) {
+  if (client->has_waitaof && !confirm(client)) return;
   uint64_t at_ns = now_ns(), took_ns = at_ns - client->begun_ns;
   // With a RATE, every request that was due in the measured time counts, however late its reply is.
   int is_counted = period_ns ? client->begun_ns >= begun_ns : at_ns >= begun_ns && at_ns < end_ns;
@@ -330,12 +362,13 @@ static int start_timer(int poll, uint64_t start_ns, uint64_t interval_ns) {
 }
 
 int main(int argc, char **argv) {
-  if (argc < 10) fail("usage: player FILE http|grpc|redis CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...");
+  if (argc < 10) fail("usage: player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...");
   uint32_t count, ports = argc - 9;
   connections = atoi(argv[3]);
   double rate = atof(argv[5]), seconds = atof(argv[7]), begin = atof(argv[8]);
   open_requests(argv[1], &count);
   parse_answer = !strcmp(argv[2], "http") ? http_answer : !strcmp(argv[2], "grpc") ? grpc_answer : redis_answer;
+  uses_waitaof = !strcmp(argv[2], "waitaof");
   pipeline = atoi(argv[4]);
   if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) fail("too few or too many");
   if (pipeline > 1 && (rate || parse_answer == grpc_answer)) fail("a PIPELINE is not possible with a RATE or with gRPC");

@@ -35,6 +35,7 @@ class TapeRequest(NamedTuple):
     """Text that the answer must contain."""
     is_part: bool = False
     """Whether this request and the next form one operation, such as a read-modify-write, and are timed together."""
+    is_write: bool = False
 
 
 class TapeCall(NamedTuple):
@@ -113,9 +114,10 @@ class RequestTape:
         rate: float = 0.0,
         greeting: str = "",
     ) -> None:
-        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc or
-        redis. With a `rate`, that many requests are sent per second. `greeting` is sent first on each connection.
-        With grpc, `connections` is the number of concurrent calls, which share one connection per port.
+        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc, redis,
+        or waitaof, which is redis with a WAITAOF after each pipeline that writes. With a `rate`, that many requests are
+        sent per second. `greeting` is sent first on each connection. With grpc, `connections` is the number of
+        concurrent calls, which share one connection per port.
         """
         self._program = program
         self._options = (protocol, connections, pipeline, rate, greeting)
@@ -123,7 +125,7 @@ class RequestTape:
         self._expected = [request.expected for request in all_requests]
         entries, at = array("I", [len(all_requests)]), 0
         for request in all_requests:
-            entries.extend((at, request.kind | request.is_part << 16))
+            entries.extend((at, request.kind | request.is_part << 16 | request.is_write << 24))
             at += len(request.text)
         entries.extend((at, 0))
         self._file = NamedTemporaryFile(dir=program.parent)  # noqa: SIM115

@@ -24,7 +24,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.harness import tables
-from bench.harness.cluster import ROOT, LocalCluster, checkout
+from bench.harness.builds import checkout
+from bench.harness.cluster import ROOT, LocalCluster
 from vaultdb import Client
 
 COLUMNS = ("workload", "per second", "slowest call (ms)", "errors")

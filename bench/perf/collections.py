@@ -1,9 +1,10 @@
 """Measures commands on large Redis collections, on three nodes and on one Redis server that syncs every write.
 
-    python -m bench collections [--elements 1000000] [--seconds 2] [--rounds 3] [--rows TEXT]
+    python -m bench collections [--elements 1000000] [--seconds 2] [--rounds 3] [--rows PATTERN] [--compare COMMIT]
 
 Elements have 100 bytes. The cost of a command is the CPU time of all server processes, divided by that of a SET or GET
-that is sent in the same way just before it. Each figure is the median of the rounds. An error or nil ends the run.
+that is sent in the same way just after it. Each figure is the median of the rounds. An error or nil ends the run.
+With --compare, another version of VaultDB takes the place of Redis.
 """
 
 from __future__ import annotations
@@ -11,23 +12,28 @@ from __future__ import annotations
 import argparse
 import asyncio
 import random
+import re
 import statistics
+import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from itertools import count, islice, takewhile
+from pathlib import Path
 from typing import NamedTuple
 
 import hiredis
 
 from bench.harness import tables
+from bench.harness.builds import checkout
 from bench.harness.cluster import LocalCluster
 from bench.perf.ycsb import systems
 
-COLUMNS = ("command", "cost", "CPU time, relative to Redis", "rate, relative to Redis")
+COLUMNS = ("command", "per second", "cost", "CPU time, relative to Redis", "rate, relative to Redis")
 _NODES = 3
 _DEPTH = 500
 _HOT_ELEMENTS = 100
+_ELEMENTS_PER_PAGE_MIN = 16
 _Request = tuple[str | int, ...]
 _Requests = Callable[[int], _Request]
 """Returns the request with a given number."""
@@ -39,11 +45,32 @@ class Row(NamedTuple):
     baseline: _Requests
     depth: int = 1
     connections: int = 1
+    nodes: int = 1
+    """The number of nodes over which the connections are spread, beginning with the leader."""
+    warm_up: Callable[[], Iterable[_Request]] = tuple
+    """Returns the requests that fill the caches."""
+    is_cold: bool = False
+    """Whether only two pipelines are measured, at a follower that has just been restarted."""
 
 
 class Store(NamedTuple):
     ports: Sequence[int]
     pids: Sequence[int]
+    cluster: LocalCluster | None = None
+
+    @classmethod
+    def of(cls, cluster: LocalCluster, first: int) -> Store:
+        ports = [cluster.ports((first + offset) % _NODES)["native"] for offset in range(_NODES)]
+        return cls(ports, [pid for node in range(_NODES) for pid in cluster.pids(node).values()], cluster)
+
+    def prepared(self, row: Row) -> Store:
+        """Return the store with the node first that gets the row's requests."""
+        if self.cluster is None:
+            return self
+        node = (self.cluster.leader_of_all() + row.is_cold) % _NODES
+        if row.is_cold:
+            self.cluster.restart(node)
+        return self.of(self.cluster, node)
 
     def cpu_s(self) -> float:
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)  # See clock_getcpuclockid(3).
@@ -76,6 +103,12 @@ def rows(elements: int) -> list[Row]:
     def queue(run: int) -> _Requests:
         return lambda number: ("LPOP", "list") if number // run % 2 else ("RPUSH", "list", _element(number))
 
+    def hget(_: int) -> _Request:
+        return "HGET", "hash", f"{scattered():010}"
+
+    def each_page() -> Iterator[_Request]:
+        return (("HGET", "hash", f"{number:010}") for number in range(0, elements, _ELEMENTS_PER_PAGE_MIN))
+
     writes: dict[str, _Requests] = {
         "`XADD`": lambda number: ("XADD", "stream", "*", "f", _element(number)),
         "random `ZADD`": lambda _: ("ZADD", "zset", scattered(), _element(scattered())),
@@ -86,22 +119,29 @@ def rows(elements: int) -> list[Row]:
         *(Row(name, requests, put) for name, requests in writes.items()),
         Row("`RPUSH` and `LPOP`, pipelined", queue(_DEPTH), put, _DEPTH),
         *(Row(f"{name}, pipelined", requests, put, _DEPTH) for name, requests in writes.items()),
-        Row("32 connections on one list", queue(1), put, connections=32),
+        *(Row(f"{name}, 64 connections", writes[name], put, connections=64) for name in writes if "random" in name),
+        Row("32 connections on one list", queue(1), put, connections=32, nodes=_NODES),
         Row("cached `HGET`", lambda number: ("HGET", "hash", f"{hot(number):010}"), get),
         Row("cached `ZSCORE`", lambda number: ("ZSCORE", "zset", _element(hot(number))), get),
         Row("cached `LINDEX`", lambda number: ("LINDEX", "list", hot(number)), get),
-        Row("random `HGET`", lambda _: ("HGET", "hash", f"{scattered():010}"), get),
+        Row("random `HGET`", hget, get, warm_up=each_page),
+        Row("random `HGET` after a restart, pipelined", hget, get, _DEPTH, is_cold=True),
     ]
 
 
-def _initial_data(elements: int) -> Iterator[_Request]:
+def _initial_data(elements: int, keys: Container[str | int]) -> Iterator[_Request]:
+    """Yield the requests that write the strings, and the collections that are named in `keys`."""
     yield from (("SET", f"key:{number}", _element(number)) for number in range(_HOT_ELEMENTS))
     for start in range(0, elements, _DEPTH):
         numbers = range(start, min(start + _DEPTH, elements))
-        yield "RPUSH", "list", *map(_element, numbers)
-        yield "ZADD", "zset", *(str(word) for number in numbers for word in (number, _element(number)))
-        yield "HSET", "hash", *(word for number in numbers for word in (f"{number:010}", _element(number)))
-        yield from (("XADD", "stream", "*", "f", _element(number)) for number in numbers)
+        if "list" in keys:
+            yield "RPUSH", "list", *map(_element, numbers)
+        if "zset" in keys:
+            yield "ZADD", "zset", *(str(word) for number in numbers for word in (number, _element(number)))
+        if "hash" in keys:
+            yield "HSET", "hash", *(word for number in numbers for word in (f"{number:010}", _element(number)))
+        if "stream" in keys:
+            yield from (("XADD", "stream", "*", "f", _element(number)) for number in numbers)
 
 
 async def send(port: int, requests: Iterable[_Request], depth: int) -> int:
@@ -124,7 +164,7 @@ async def sample(store: Store, row: Row, requests: _Requests, seconds: float) ->
     def is_due(number: int) -> bool:
         return bool(not number or number % (2 * row.depth) or time.monotonic() < began + seconds)
 
-    nodes = len(store.ports)
+    nodes = min(row.nodes, len(store.ports))
     cpu_s, began = store.cpu_s(), time.monotonic()
     done = await asyncio.gather(
         *(
@@ -138,19 +178,23 @@ async def sample(store: Store, row: Row, requests: _Requests, seconds: float) ->
     return Sample(1e6 * (store.cpu_s() - cpu_s) / total, total / elapsed_s, share_min)
 
 
-async def measure(ours: Store, redis: Store, row: Row, seconds: float, rounds: int) -> list[str]:
-    await sample(ours, row, row.requests, seconds / 4)  # This fills the caches.
+def measure(ours: Store, peer: Store, row: Row, seconds: float, rounds: int) -> list[str]:
+    def run(store: Store, requests: _Requests, duration_s: float) -> Sample:
+        return asyncio.run(sample(store, row, requests, 0 if row.is_cold else duration_s))
+
+    for store in () if row.is_cold else (ours.prepared(row), peer.prepared(row)):
+        asyncio.run(send(store.ports[0], row.warm_up(), _DEPTH))
+        run(store, row.requests, seconds / 4)
     figures = []
     for _ in range(rounds):
-        baseline = await sample(ours, row, row.baseline, seconds)
-        own = await sample(ours, row, row.requests, seconds)
-        other = await sample(redis, row, row.requests, seconds / 2)
-        figures.append(
-            (own.cpu_us / baseline.cpu_us, own.share_min, own.cpu_us / other.cpu_us, own.per_s / other.per_s)
-        )
-    cost, share_min, cpu, rate = map(statistics.median, zip(*figures, strict=True))
-    share = f"; each node serves at least {100 * share_min:.0f} %" if row.connections > 1 else ""
-    return [row.name, f"{cost:.1f} × `{row.baseline(0)[0]}`{share}", f"{cpu:.0f}", f"{rate:.2f}"]
+        ours = ours.prepared(row)
+        own, baseline = run(ours, row.requests, seconds), run(ours, row.baseline, seconds)
+        other = run(peer.prepared(row), row.requests, seconds)
+        ratios = own.cpu_us / baseline.cpu_us, own.cpu_us / other.cpu_us, own.per_s / other.per_s
+        figures.append((own.per_s, own.share_min, *ratios))
+    per_s, share_min, cost, cpu, rate = map(statistics.median, zip(*figures, strict=True))
+    share = f"; each node serves at least {100 * share_min:.0f} %" if row.nodes > 1 else ""
+    return [row.name, f"{per_s:,.0f}", f"{cost:.1f} × `{row.baseline(0)[0]}`{share}", f"{cpu:.3g}", f"{rate:.2f}"]
 
 
 def main() -> int:
@@ -158,19 +202,28 @@ def main() -> int:
     parser.add_argument("--elements", type=int, default=1_000_000, help="in each of the four collections")
     parser.add_argument("--seconds", type=float, default=2, help="the length of one measurement")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--rows", default="", metavar="TEXT", help="only the rows whose name contains this text")
+    parser.add_argument("--rows", type=re.compile, default="", metavar="PATTERN", help="only the rows that match")
+    parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of Redis")
     options = parser.parse_args()
     if options.elements < 1 or options.rounds < 1:
         parser.error("there must be at least one element and one round")
-    with LocalCluster(_NODES) as cluster, systems.redis({"auto-aof-rewrite-percentage": 0}) as server:
-        leader = cluster.leader()
-        ports = [cluster.ports((leader + offset) % _NODES)["native"] for offset in range(_NODES)]
-        ours = Store(ports, [pid for node in range(_NODES) for pid in cluster.pids(node).values()])
-        redis = Store(server.ports["redis"], server.pids)
-        for store in (ours, redis):
-            asyncio.run(send(store.ports[0], _initial_data(options.elements), _DEPTH))
-        print(tables.table(COLUMNS))
-        for row in rows(options.elements):
-            if options.rows in row.name:
-                print(tables.row(asyncio.run(measure(ours, redis, row, options.seconds, options.rounds))), flush=True)
+    chosen = [row for row in rows(options.elements) if options.rows.search(row.name)]
+    if not chosen:
+        parser.error("--rows matches none of these:\n" + "\n".join(row.name for row in rows(1)))
+    with tempfile.TemporaryDirectory(prefix="vdb") as directory, ExitStack() as stack:
+        cluster = stack.enter_context(LocalCluster(_NODES))
+        ours = Store.of(cluster, cluster.leader())
+        if options.compare:
+            program = checkout(options.compare, Path(directory, "other"))
+            cluster = stack.enter_context(LocalCluster(_NODES, program=program))
+            peer = Store.of(cluster, cluster.leader())
+        else:
+            server = stack.enter_context(systems.redis({"auto-aof-rewrite-percentage": 0}))
+            peer = Store(server.ports["redis"], server.pids)
+        keys = {row.requests(0)[1] for row in chosen}
+        for store in (ours, peer):
+            asyncio.run(send(store.ports[0], _initial_data(options.elements, keys), _DEPTH))
+        print(tables.table([column.replace("Redis", options.compare or "Redis") for column in COLUMNS]))
+        for row in chosen:
+            print(tables.row(measure(ours, peer, row, options.seconds, options.rounds)), flush=True)
     return 0

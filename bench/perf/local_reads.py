@@ -7,6 +7,8 @@ lone, concurrent    One or 32 HTTP connections read at a follower, while 100 oth
 killed-holder, frozen-holder, killed-leader
                     The longest time without an acknowledged write after the fault. Writes go to the other nodes, 200
                     per second, and all nodes get linearizable reads.
+first-read          A follower's first linearizable read after two seconds without readers, while the leader gets 1,500
+                    writes per second. The baseline is a second read of the same follower.
 new-keys            Writes new keys, and reads five times as many at random on all nodes, in 64 pipelines of 16. The
                     baseline is the same reads again, when each node has read those keys before.
 
@@ -21,6 +23,7 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -29,10 +32,10 @@ from typing import NamedTuple
 
 from bench.harness import tables
 from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now, wait_until
-from bench.load.dialects import KEYS_PER_REQUEST, Dialect, HttpDialect, RespDialect, key_of
+from bench.load.dialects import KEYS_PER_REQUEST, Dialect, HttpDialect, RespDialect, key_of, value_of
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
 from bench.load.steady import Reader, Writer, lost_writes, running
-from vaultdb.runtime.clock import monotonic_ns, sleep_ms
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 COLUMNS = ("measurement", "median", "worst", "baseline", "ratio")
 NODES = 5
@@ -40,6 +43,7 @@ _FOLLOWER_KEYS = 1_000
 """The number of keys that are read at the follower."""
 _READS_PER_NEW_KEY = 5
 _WRITES_BESIDE_READS_PER_S, _WRITES_IN_FAULTS_PER_S, _READS_IN_FAULTS_PER_S = 100, 200, 100
+_WRITES_IN_QUIET_PER_S, _QUIET_MS = 1_500, 2_000
 _AFTER_FAULT_MS = 500
 """How long a fault is still observed after writes have resumed, in case they pause again."""
 
@@ -90,6 +94,24 @@ class LocalReadsBenchmark:
         the baseline.
         """
         return Sample(*(played.per_second for played in self._read_at_follower(32)))
+
+    def first_read(self) -> Sample:
+        """Return the mean latency of each follower's first read after a quiet spell, and of the read after it."""
+        leader = self._cluster.leader_of_all()
+        writes = [TapeRequest(0, HttpDialect().write([key])) for key in self._follower_keys]
+        tape = RequestTape(self._player, "http", writes, connections=256, rate=_WRITES_IN_QUIET_PER_S)
+        with ThreadPoolExecutor(1) as thread:
+            writing = thread.submit(self._play, tape, [self._ports("http")[leader]], _QUIET_MS / 1000 + 1)
+            sleep_ms(_QUIET_MS)
+            times = [(self._read_ms(node), self._read_ms(node)) for node in range(NODES) if node != leader]
+            writing.result()
+        return Sample(*map(statistics.fmean, zip(*times, strict=True)))
+
+    def _read_ms(self, node: int) -> float:
+        key, begun_ns = self._follower_keys[0], monotonic_ns()
+        if self._cluster.get(node, key) != value_of(key):
+            self.faults.append(f"node{node} returned a wrong value")
+        return (monotonic_ns() - begun_ns) / NS_PER_MS
 
     def new_keys(self) -> Sample:
         """Return the rate of the first reads after the keys were written, and of the same reads again."""
@@ -197,6 +219,7 @@ def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -
 ROWS = {
     "lone": Row("Follower read latency, one connection", LocalReadsBenchmark.lone, "{:.3f} ms"),
     "concurrent": Row("Follower read throughput, 32 connections", LocalReadsBenchmark.concurrent, "{:,.0f}/s", min),
+    "first-read": Row("First read at a follower that had no readers", LocalReadsBenchmark.first_read, "{:.1f} ms"),
     "killed-holder": _pause_row("a lease holder is killed"),
     "frozen-holder": _pause_row("a lease holder is frozen", is_killed=False),
     "killed-leader": _pause_row("the leader is killed", of_leader=True),

@@ -1,6 +1,6 @@
 """Compares the rate of writes with and without `ack=queued`.
 
-    python -m bench queued-writes [--connections 1 8 64 256] [--rounds 3] [--seconds 3] [--program DIR]
+    python -m bench queued-writes [--connections 1 8 64 256] [--rounds 3] [--seconds 3]
 
 Each connection sends `POST /key` with one random key to the leader, and waits for the reply before it sends the next.
 The two modes are measured in turns, so that changes in the machine's speed affect both. Each figure is the median of
@@ -17,7 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench.harness import tables
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import LocalCluster
 from bench.load.dialects import http_request
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
 from bench.perf.random_keys import VALUE, key
@@ -65,11 +65,10 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0, help="For each mode, in each round.")
-    parser.add_argument("--program", type=Path, default=ROOT, help="The checkout that runs.")
     options = parser.parse_args()
     with (
         TemporaryDirectory(prefix="vdb") as directory,
-        LocalCluster(options.nodes, program=options.program.resolve()) as cluster,
+        LocalCluster(options.nodes) as cluster,
     ):
         player = compile_player(Path(directory))
         print(tables.table(COLUMNS), flush=True)

@@ -1,6 +1,6 @@
 """Measures GETs and SETs of random keys over Redis' protocol, on all nodes at once, beside writes.
 
-    python -m bench random-keys [--nodes 5] [--keys 100000] [--rounds 5] [--requests 300000] [--program DIR]
+    python -m bench random-keys [--nodes 5] [--keys 100000] [--rounds 5] [--requests 300000]
 
 Each node gets 16 connections, with 16 requests pipelined on each. Reads are stale. Meanwhile 200 of the keys are
 written per second, in batches of 100. Each line has the rate of all nodes together, and the CPU time that each kind of
@@ -16,12 +16,11 @@ import statistics
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import psutil
 
 from bench.harness import tables
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import LocalCluster
 from bench.load.dialects import RespDialect, redis_command
 from bench.load.player import play_once
 from bench.perf.request_cost import CpuUsage
@@ -107,11 +106,10 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--requests", type=int, default=300_000, help="To each node, in each round.")
-    parser.add_argument("--program", type=Path, default=ROOT, help="The checkout that runs.")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.FIELD=VALUE", help="A setting.")
     options = parser.parse_args()
     settings = dict(setting.split("=", 1) for setting in options.set)
-    with LocalCluster(options.nodes, settings=settings, program=options.program.resolve()) as cluster:
+    with LocalCluster(options.nodes, settings=settings) as cluster:
         measurement = RandomKeysBenchmark(cluster, options.keys)
         measurement.load()
         print(tables.table(COLUMNS), flush=True)

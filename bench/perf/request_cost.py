@@ -1,6 +1,6 @@
 """Counts the work that one request of a single client costs: how often each process is woken, and its processor time.
 
-    python -m bench request-cost [--requests 300] [--program DIR]
+    python -m bench request-cost [--requests 300]
 
 It runs five nodes, with one connection to a follower and one request at a time. The work of the idle nodes in the same
 time is subtracted. Wake-ups (voluntary context switches of all threads) hardly depend on what else the machine does;
@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import LocalCluster
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 _SETTLE_MS = 2_000
@@ -148,9 +148,8 @@ def total(usages: dict[str, CpuUsage]) -> CpuUsage:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--requests", type=int, default=300)
-    parser.add_argument("--program", type=Path, default=ROOT, help="The checkout that runs.")
     options = parser.parse_args()
-    with LocalCluster(5, program=options.program.resolve()) as cluster:
+    with LocalCluster(5) as cluster:
         budget = RequestCostMeter(cluster)
         found = {operation: budget.measure(operation, options.requests) for operation in OPERATIONS}
     print(f"{'a request':20}" + "".join(f"{operation:>18}" for operation in OPERATIONS))

@@ -13,6 +13,7 @@ import pytest
 from bench import publish
 from bench.__main__ import BENCHMARKS
 from bench.harness import tables
+from bench.harness.builds import ROOT
 from bench.perf.ycsb import report
 from bench.scorecard import page as scorecard
 from vaultdb import __version__
@@ -63,7 +64,7 @@ def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path.write_text(PAGE, encoding="utf-8")
     monkeypatch.setattr(sys, "argv", ["publish", str(path)])
     monkeypatch.setattr(publish, "run", lambda arguments: (0, benchmark(arguments)))
-    monkeypatch.setattr(publish, "conditions", lambda: NEW)
+    monkeypatch.setattr(publish, "conditions", lambda _: NEW)
     return path
 
 
@@ -120,8 +121,8 @@ def test_a_failed_scorecard_counts_as_measured_if_it_wrote_a_result(
 
 def test_the_conditions_name_the_release_and_can_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish, "sync_p50_ms", lambda: 0.25)
-    assert __version__ in publish.conditions()
-    assert publish.CONDITIONS.fullmatch(f"\n{publish.conditions()}\n")
+    assert f"{__version__}, source build" in publish.conditions(ROOT)
+    assert publish.CONDITIONS.fullmatch(f"\n{publish.conditions(ROOT)}\n")
 
 
 def test_other_output_between_rows_does_not_end_a_table() -> None:
@@ -143,10 +144,11 @@ def test_output_and_failure_of_a_real_process_are_passed_on() -> None:
 
 
 def headers_of(name: str, *options: str) -> set[str]:
+    if "--summary" in options:
+        summary = *report.SUMMARY_COLUMNS, "VaultDB", "source build", "etcd", "Redis", "Valkey"
+        return set(map(tables.row, (report.LOAD_COLUMNS, summary)))
     if name == "ycsb":
-        both = (report.columns(["VaultDB", peer]) for peer in ("etcd", "Redis"))
-        summary = *report.SUMMARY_COLUMNS, "VaultDB", "etcd", "Redis"
-        return set(map(tables.row, (report.LOAD_COLUMNS, summary, *both)))
+        return {tables.row(report.columns(["VaultDB", peer])) for peer in ("etcd", "Redis", "Valkey")}
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
     return {tables.row(module.RESTART_COLUMNS if "--only-restart" in options else module.COLUMNS)}
 

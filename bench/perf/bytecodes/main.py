@@ -1,11 +1,11 @@
-"""Counts the Python bytecodes that one put of a single client costs in the processes of five nodes.
+"""Counts the Python bytecodes that one request of a single client costs in the processes of five nodes.
 
-    python -m bench bytecodes [--tree "leader consensus"] [--program DIR]
+    python -m bench bytecodes [--request HSET] [--tree "leader consensus"]
 
 The cluster is real, but the counts hardly depend on the machine or its load. The cluster's clock moves only between
-puts, and consensus and storage run one process at a time, so every acknowledgement arrives alone, as it does between
-separate machines. Heartbeats and other timers are included, except for those of the api. The origin is the follower to
-which the client writes, or else another follower.
+requests, and consensus and storage run one process at a time, so every acknowledgement arrives alone, as it does
+between separate machines. Heartbeats and other timers are included, except for those of the api. The origin is the
+follower that gets the requests, or else another follower.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from pathlib import Path
 import psutil
 
 from bench.harness import tables
-from bench.harness.cluster import PROGRAM, TIMEOUT_MS, LocalCluster, wait_until
+from bench.harness.builds import PROGRAM
+from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
+from bench.load.dialects import redis_command
 from bench.perf.bytecodes import tracer
 from bench.perf.bytecodes.tracer import NOW_NS, SCENARIO, Stack
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
@@ -34,6 +36,13 @@ _GAP_MS = 4
 _TREE_BYTECODES_MIN = 20
 _PUT = b"PUT /key/k%04d HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 100\r\n\r\n" + b"x" * 100
 _GET = b"GET /key/k0000 HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
+REQUESTS = {
+    "put": _PUT,
+    "GET": redis_command("GET", "k0000"),
+    "SET": redis_command("SET", "k%04d", "x" * 100),
+    "HSET": redis_command("HSET", "hash", "f%04d", "x" * 100),
+}
+"""A put over HTTP, and commands of the Redis protocol. A number of four digits replaces `%04d`."""
 _PATIENT = {"raft.election_timeout_min_ms": "3000", "raft.election_timeout_max_ms": "4000"}
 """With these settings, a busy machine does not change the leader before the clock has stopped."""
 
@@ -84,6 +93,9 @@ class TracedCluster(LocalCluster):
                 self._await_poll(link)
         return nodes
 
+    def connect(self, node: int, port: str) -> socket.socket:
+        return self.resources.enter_context(socket.create_connection((self.host, self.ports(node)[port]), 10))
+
     def advance(self, duration_ms: int) -> None:
         """Move the clock, and run the processes until all of them wait."""
         self.words[NOW_NS] += duration_ms * NS_PER_MS
@@ -96,7 +108,7 @@ class TracedCluster(LocalCluster):
             self.advance(min(attempt, 1))
             if select.select([client], [], [], 0.02)[0]:
                 break
-        if not (response := client.recv(65_536)).startswith(b"HTTP/1.1 200"):
+        if not (response := client.recv(65_536)).startswith((b"HTTP/1.1 200", b"+OK", b":", b"$100")):
             raise OSError(f"a request failed: {response!r}")
 
     def collect(self) -> dict[str, Counter[Stack]]:
@@ -144,11 +156,14 @@ class TracedCluster(LocalCluster):
             os.close(fds.pop())
 
 
-def count(program: Path = PROGRAM) -> dict[str, dict[Stack, int]]:
-    """Return the bytecodes per put, by scenario and call stack. The empty stack has the total of the cluster."""
-    with TracedCluster(program) as cluster:
-        addresses = [(cluster.host, cluster.ports(node)["http"]) for node in cluster.take_control()]
-        clients = [cluster.resources.enter_context(socket.create_connection(address, 10)) for address in addresses]
+def count(request: str = "put") -> dict[str, dict[Stack, int]]:
+    """Return the bytecodes per request, by scenario and call stack. The empty stack has the total of the cluster."""
+    with TracedCluster(PROGRAM) as cluster:
+        nodes = cluster.take_control()
+        clients = [cluster.connect(node, "http") for node in nodes]
+        senders = clients if request == "put" else [cluster.connect(node, "native") for node in nodes[:2]]
+        if request != "put":  # The reads need this key.
+            cluster.exchange(clients[0], _PUT % 0)
         for _ in range(60):  # The reads of the start must no longer keep a lease alive.
             cluster.advance(50)
         for number, scenario in enumerate(SCENARIOS, 1):
@@ -160,7 +175,7 @@ def count(program: Path = PROGRAM) -> dict[str, dict[Stack, int]]:
                     sleep_ms(250 if put < 0 else 0)  # The api's timer must notice the reads.
                 cluster.words[SCENARIO] = 0 if put < 0 else number
                 cluster.advance(10 * _GAP_MS if put < -5 else _GAP_MS)
-                cluster.exchange(clients[scenario != TO_LEADER], _PUT % abs(put))
+                cluster.exchange(senders[scenario != TO_LEADER], REQUESTS[request].replace(b"%04d", b"%04d" % abs(put)))
         cluster.words[SCENARIO] = 0
         found = cluster.collect()
     return {name: {stack: total // _PUTS for stack, total in counts.items()} for name, counts in found.items()}
@@ -169,13 +184,13 @@ def count(program: Path = PROGRAM) -> dict[str, dict[Stack, int]]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tree", action="append", default=[], metavar="PROCESS", help="also list this row's calls")
-    parser.add_argument("--program", type=Path, default=PROGRAM, help="the checkout that runs")
+    parser.add_argument("--request", choices=REQUESTS, default="put")
     options = parser.parse_args()
-    found = count(options.program.resolve()).values()
+    found = count(options.request).values()
     stacks = {stack for counts in found for stack in counts if counts[stack] >= _TREE_BYTECODES_MIN}
     rows = [
         (". " * len(stack[1:]) + ("all five nodes", *stack)[-1], *(f"{counts.get(stack, 0):,}" for counts in found))
         for stack in sorted(stacks)
         if len(stack) <= 1 or stack[0] in options.tree
     ]
-    print(tables.table(("bytecodes per put", *SCENARIOS), rows))
+    print(tables.table((f"bytecodes per {options.request}", *SCENARIOS), rows))

@@ -26,7 +26,8 @@ from time import monotonic, sleep
 from typing import NamedTuple
 
 from bench.harness import tables
-from bench.harness.cluster import PROGRAM, LocalCluster, checkout
+from bench.harness.builds import PROGRAM, checkout
+from bench.harness.cluster import LocalCluster
 from bench.harness.etcd import EtcdCluster
 from bench.harness.ports import free_ports
 from bench.load.paced import percentile

@@ -1,17 +1,20 @@
-"""Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
+"""Runs the YCSB workloads on VaultDB, compared with etcd, Redis and Valkey, or with another version of VaultDB.
 
-    python -m bench ycsb [--full] [--update docs/measurements/benchmarks.md]
-    python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PUT] [--kept] [--set ...]
+    python -m bench ycsb --summary
+    python -m bench ycsb [--full] [--rows PATTERN]
+    python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PATTERN] [--kept] [--set ...]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
-Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
-requests, and Redis on its single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with
-the same number of requests in flight. They are multiplexed on one connection per node, as etcd's own client does.
-Unless --rows or --compare is given, the run ends by killing and freezing the leaders of both clusters.
+Each has its writes on disk before they count: VaultDB, etcd and Valkey on a majority of five nodes, and Redis on its
+single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with the same number of requests in
+flight. They are multiplexed on one connection per node, as etcd's own client does.
+
+--summary measures the promised figures on all systems, and ends by killing and freezing the leaders. With --summary or
+--compare, this checkout's source build is measured beside the compiled one.
 
 No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
-reads begins when all read leases have ended. The exit status is 0 only if no request failed and no sampled answer was
-wrong; otherwise the page stays as it is.
+reads begins when all read leases have ended. If a request fails or a sampled answer is wrong, no table is printed and
+the exit status is 1.
 """
 
 from __future__ import annotations
@@ -24,13 +27,14 @@ import shutil
 import statistics
 import sys
 import tempfile
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from bench.harness import tables
-from bench.harness.cluster import checkout
+from bench.harness.builds import PROGRAM, ROOT, checkout
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -47,7 +51,7 @@ from bench.perf.request_cost import CpuUsage
 from bench.perf.ycsb import failover, report
 from bench.perf.ycsb.report import YcsbRound
 from bench.perf.ycsb.rows import BOOKING, POST, ROWS, ROWS_FULL, SUMMARY, WORKLOADS, ClientSetup, YcsbRow
-from bench.perf.ycsb.systems import SystemUnderTest, etcd, redis, vaultdb
+from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest, etcd, redis, valkey, vaultdb
 from vaultdb.cli.data.workloads import INSERT, MODIFY, SCAN, SCANNED_MAX, UPDATE, operation_kinds, record_chooser
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
@@ -57,7 +61,7 @@ _SEED = 42
 _LEASES_END_MS = 1_500
 """The time after the last linearizable read by which no node holds a read lease."""
 ROUND_S = 3.0
-"""The default length of a round, and the minimum for published figures."""
+"""The default length of a round."""
 _FIXED_RATE_S_MIN = 7.0
 """A round at a fixed rate needs this long for the 1,000 writes from which the 99.9th percentile is computed."""
 _BOOKINGS_PER_S_MAX = 40_000
@@ -87,23 +91,20 @@ def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
     return found
 
 
-def _setup(row: YcsbRow, system: SystemUnderTest) -> ClientSetup:
-    """Return the clients for a row. In the summary, a store that lacks the row's protocol gets the same number of
-    requests in flight over its own.
-    """
-    setup = row.setup
-    if row not in SUMMARY or setup.protocol in system.dialects:
-        return setup
-    (protocol,) = system.dialects
-    return setup._replace(protocol=protocol, connections=setup.connections * setup.pipeline, pipeline=1)
-
-
 class YcsbBenchmark:
     """Measures YCSB workloads on several running stores, each of which is loaded with `keys` records."""
 
     def __init__(
-        self, player: Path, systems: Sequence[SystemUnderTest], keys: int, seconds: float, rounds: int
+        self,
+        player: Path,
+        systems: Sequence[SystemUnderTest],
+        keys: int,
+        seconds: float,
+        rounds: int,
+        *,
+        is_summary: bool = False,
     ) -> None:
+        self._is_summary = is_summary
         self._player = player
         self._systems = systems
         self._keys = keys
@@ -122,7 +123,7 @@ class YcsbBenchmark:
         for system in self._systems:
             protocol, ports = next(iter(system.ports.items()))
             dialect = system.dialects[protocol]()
-            writes = [TapeRequest(0, dialect.write(group)) for group in groups]
+            writes = [TapeRequest(0, dialect.write(group), is_write=True) for group in groups]
             found[system.name] = RequestTape(self._player, dialect.protocol, writes, connections=_LOADERS).play(ports)
         return found
 
@@ -147,7 +148,7 @@ class YcsbBenchmark:
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
-        if self._uncached or row in SUMMARY:  # A store may have skipped the rows since its last writes.
+        if self._uncached:
             for system, _ in tapes:
                 system.after_writes()
         self._warm_up()
@@ -160,7 +161,7 @@ class YcsbBenchmark:
                 fresh = self._bookings(row)  # A fill can be booked only once.
                 tapes = [(system, fresh) for system, _ in tapes]
             for system, tape in tapes if round_number % 2 else reversed(tapes):
-                protocol = "http" if row.setup.by_client and system.program else _setup(row, system).protocol
+                protocol = "http" if row.setup.by_client and system.program else self._setup(row, system).protocol
                 ports = [system.ports[protocol][system.leader()]] if row.setup.to_leader else system.ports[protocol]
                 before = CpuUsage.of(system.pids)
                 played = tape.play(ports, seconds, begin)
@@ -168,17 +169,29 @@ class YcsbBenchmark:
                 found[system.name].append(YcsbRound(played, used.cpu_us / played.answers))
         return found
 
+    def _setup(self, row: YcsbRow, system: SystemUnderTest) -> ClientSetup:
+        """Return the clients for a row. In the summary, a store that lacks the row's protocol gets the same number of
+        requests in flight over its own.
+        """
+        setup = row.setup
+        if not self._is_summary or setup.protocol in system.dialects:
+            return setup
+        (protocol,) = system.dialects
+        return setup._replace(protocol=protocol, connections=setup.connections * setup.pipeline, pipeline=1)
+
     def _bookings(self, row: YcsbRow) -> Tape:
         fills = range(self._new, self._new + row.setup.connections + int(self._seconds * _BOOKINGS_PER_S_MAX))
         self._new = fills.stop
         return RequestTape(self._player, "http", map(booking, fills), connections=row.setup.connections)
 
     def _tape(self, row: YcsbRow, system: SystemUnderTest, prepared: list[WorkloadOperation]) -> Tape | None:
-        setup = _setup(row, system)
+        setup = self._setup(row, system)
         if setup.protocol not in system.dialects or (row.level == "log" and system.program is None):
             return None
         if row.workload == BOOKING:
             return self._bookings(row) if system.program else None  # etcd has no increment
+        if system.name == VALKEY and not self._is_summary and not row.needs_waitaof:
+            return None  # Without WAITAOF, it would only repeat the figures of Redis.
         if setup.by_client:
             if row.workload == "E" and system.program is None:
                 return None  # redis-py has no scan of a range
@@ -212,7 +225,7 @@ def conditions(systems: Sequence[SystemUnderTest], keys: int, seconds: float, ro
 
 
 def load_table(systems: Sequence[SystemUnderTest], loaded: Mapping[str, PlayResult]) -> str:
-    """Return a table of the rates at which the keys were loaded. It also records the versions of etcd and Redis."""
+    """Return a table of the rates at which the keys were loaded. It also records the versions of the other stores."""
     rows = []
     for system in systems:
         name = system.name if system.program else f"{system.name} {system.version}"
@@ -234,25 +247,18 @@ def sync_p50_ms() -> float:
 
 
 def start(
-    stack: ExitStack,
-    directory: Path,
-    other: str | None,
-    protocols: Collection[str],
-    *,
-    is_kept: bool = False,
-    settings: dict[str, str] | None = None,
+    stack: ExitStack, directory: Path, options: argparse.Namespace, rows: Sequence[YcsbRow]
 ) -> list[SystemUnderTest]:
-    """Start VaultDB and the systems that it is compared with, and return them all. Closing `stack` stops them.
-
-    If `other` names a commit, that version of VaultDB is the only other system. Otherwise etcd is started if
-    `protocols` includes "http", and Redis if it includes "redis". With `is_kept`, VaultDB retains the history of all
-    keys. Neither that nor `settings` applies to the other version.
-    """
-    begun = [vaultdb(is_kept=is_kept, settings=settings)]
-    if other:
-        begun.append(vaultdb(checkout(other, directory / "other"), other, other))
-    else:
-        begun += [peer() for protocol, peer in (("http", etcd), ("redis", redis)) if protocol in protocols]
+    """Start VaultDB and the systems that it is compared with, and return them all. Closing `stack` stops them."""
+    ours = partial(vaultdb, is_kept=options.kept, settings=dict(setting.split("=", 1) for setting in options.set))
+    begun = [ours()]
+    if (options.summary or options.compare) and PROGRAM != ROOT:
+        begun.append(ours(ROOT, SOURCE))
+    if options.compare:
+        begun.append(vaultdb(checkout(options.compare, directory / "other"), options.compare, options.compare))
+    elif not options.alone:
+        peers = (("http", etcd), ("redis", redis), ("redis", valkey))
+        begun += [peer() for protocol, peer in peers if any(row.setup.protocol == protocol for row in rows)]
     systems = []
     for one in begun:
         try:
@@ -267,13 +273,15 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=ROUND_S, help=f"of a round; default: {ROUND_S:g}")
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
-    parser.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
-    parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
-    parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
-    parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of etcd and Redis")
+    selection = parser.add_mutually_exclusive_group()
+    selection.add_argument("--summary", action="store_true", help="the promised figures, including failover")
+    selection.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
+    selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '32 .*: A'")
+    others = parser.add_mutually_exclusive_group()
+    others.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of the other stores")
+    others.add_argument("--alone", action="store_true", help="do not measure the other stores")
+    parser.add_argument("--kept", action="store_true", help="this version retains every change of every key")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.FIELD=VALUE", help="for this version")
-    parser.add_argument("--alone", action="store_true", help="do not measure etcd and Redis")
-    parser.add_argument("--update", type=Path, metavar="PAGE", help="put the result there, and the chart beside it")
     arguments = parser.parse_args()
     if shutil.which("cc") is None:
         parser.error("there is no C compiler (apt install gcc)")
@@ -284,47 +292,29 @@ def main() -> int:
         parser.error(
             f"--rounds and --seconds must be positive, and --keys must be at least {_LOADERS * KEYS_PER_REQUEST}"
         )
-    if arguments.update and arguments.compare:
-        parser.error("--update cannot be combined with --compare, because the manual does not compare releases")
-    if arguments.update and arguments.set:
-        parser.error("--update cannot be combined with --set, because the page describes the default settings")
-    if arguments.update and seconds < ROUND_S:
-        parser.error(f"--seconds is {seconds:g}, but published figures need rounds of at least {ROUND_S:g} s")
-    rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
+    if not all("=" in setting for setting in arguments.set):
+        parser.error("--set takes SECTION.FIELD=VALUE")
+    rows = tuple(SUMMARY) if arguments.summary else (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
     chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.setup.name}: {row}")]
     if not chosen:
         parser.error("--rows matches none of these:\n" + "\n".join(f"{row.setup.name}: {row}" for row in rows))
-    protocols = {row.setup.protocol for row in chosen if not arguments.alone}
-    if not all("=" in setting for setting in arguments.set):
-        parser.error("--set takes SECTION.FIELD=VALUE")
-    settings = dict(setting.split("=", 1) for setting in arguments.set)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
-        systems = start(stack, directory, arguments.compare, protocols, is_kept=arguments.kept, settings=settings)
-        bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds)
+        systems = start(stack, directory, arguments, chosen)
+        bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds, is_summary=arguments.summary)
         loaded = bench.load()
         found = run(bench, chosen)
-        gaps_ms = {} if arguments.rows or arguments.compare else failover.measure(systems, rounds)
-    names = [system.name for system in systems]
-    results = report.comparison(found, names) if arguments.compare else report.tables(found, names)
-    parts = (
-        conditions(systems, keys, seconds, rounds),
-        load_table(systems, loaded),
-        results,
-        report.summary(found, gaps_ms, names),
-    )
-    output = "\n\n".join(filter(None, parts))
-    print(output)
-    faults = report.faults(found, loaded)
-    for fault in faults:
-        print(f"WRONG: {fault}", file=sys.stderr)
-    if arguments.update and not faults:
-        try:
-            tables.update(arguments.update, report.HEADING, output)
-        except ValueError as error:
-            print(f"The page is unchanged: {error}", file=sys.stderr)
+        if faults := report.faults(found, loaded):
+            print("\n".join(f"WRONG: {fault}" for fault in faults), file=sys.stderr)
             return 1
-        from bench.perf.ycsb import chart  # pygal is only a development dependency
-
-        chart.draw(found, names[:2], arguments.update.parent)
-    return 1 if faults else 0
+        gaps_ms = failover.measure(systems, rounds) if arguments.summary else {}
+    names = [system.name for system in systems]
+    parts = [conditions(systems, keys, seconds, rounds), load_table(systems, loaded)]
+    if arguments.summary:
+        parts.append(report.summary(found, gaps_ms, names))
+    elif arguments.compare:
+        parts += [report.comparison(found, [name, names[-1]]) for name in names[:-1]]
+    else:
+        parts.append(report.tables(found, names))
+    print("\n\n".join(parts))
+    return 0

@@ -10,17 +10,14 @@ from bench.harness.tables import table
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb.rows import SUMMARY, YcsbRow
+from bench.perf.ycsb.systems import VALKEY
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
-HEADING = "Comparison with etcd and Redis"
-"""The heading of the section on the benchmark page that compares VaultDB with etcd and Redis."""
-CHART = "benchmarks-ycsb.svg"
-"""The file name of the chart, which is stored beside the page."""
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
 SUMMARY_COLUMNS = ("figure", "target")
 """The columns of the summary that precede those of the systems."""
-_PEERS = {"http": "etcd", "redis": "Redis"}
-"""The system that VaultDB is compared with, by protocol."""
+_PEERS = {"etcd": "http", "Redis": "redis", VALKEY: "redis"}
+"""The protocol of the rows in which VaultDB is compared with each system."""
 
 
 class YcsbRound(NamedTuple):
@@ -47,15 +44,17 @@ def columns(names: Sequence[str]) -> list[str]:
 
 
 def tables(found: YcsbResults, names: Sequence[str]) -> str:
-    """Return the result tables as Markdown, one for HTTP and one for the Redis protocol. `names` lists the measured
-    systems, with VaultDB first.
+    """Return a table for each system that VaultDB is compared with, or one for VaultDB alone. `names` lists the
+    measured systems, with VaultDB first.
     """
     texts = []
-    for protocol, peer in _PEERS.items():
-        present = [names[0], peer] if peer in names else [names[0]]
+    for present in [[names[0], peer] for peer in _PEERS if peer in names] or [[names[0]]]:
+        rows = [row for row in found if _PEERS.get(present[-1]) in (None, row.setup.protocol) and not row.setup.rate]
+        if VALKEY in present:
+            rows = [row for row in rows if VALKEY in found[row]]
         lines = []
-        for setup in dict.fromkeys(row.setup for row in found if row.setup.protocol == protocol and not row.setup.rate):
-            for number, row in enumerate(row for row in found if row.setup == setup):
+        for setup in dict.fromkeys(row.setup for row in rows):
+            for number, row in enumerate(row for row in rows if row.setup == setup):
                 lines.append(["" if number else setup.name, str(row), *_cells(found[row], present)])
         if lines:
             texts.append(table(columns(present), lines))

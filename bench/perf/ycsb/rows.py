@@ -23,7 +23,7 @@ class ClientSetup(NamedTuple):
     name: str
     protocol: str
     """The protocol, "http" or "redis". VaultDB speaks both. Its HTTP is compared with etcd's gRPC, and its Redis
-    protocol with Redis.
+    protocol with Redis and Valkey.
     """
     connections: int
     pipeline: int = 1
@@ -61,6 +61,11 @@ class YcsbRow(NamedTuple):
         """Whether the row has linearizable reads, for which VaultDB's nodes take read leases."""
         return self.level == "linearizable" and self.workload not in (PUT, POST, BOOKING)
 
+    @property
+    def needs_waitaof(self) -> bool:
+        """Whether the row writes over the Redis protocol with our load generator, which can send WAITAOF."""
+        return self.setup.protocol == "redis" and not self.setup.by_client and self.workload != "C"
+
     def __str__(self) -> str:
         level = {"linearizable": "", "stale": ", stale", "log": ", through the log"}[self.level]
         return self.workload + level + {"zipfian": "", "uniform": ", uniform"}[self.distribution]
@@ -75,9 +80,9 @@ ROWS = (
     YcsbRow(HTTP_SINGLE, "A"),
     YcsbRow(HTTP_SINGLE, PUT),
     *(YcsbRow(HTTP_LEADER, name) for name in (PUT, POST, BOOKING)),
-    YcsbRow(HTTP_FIXED, FIXED),
     *(YcsbRow(REDIS, name) for name in "ABC"),
     *(YcsbRow(REDIS_PIPELINED, name) for name in "ABC"),
+    YcsbRow(REDIS_PIPELINED, PUT),
     YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"),
     YcsbRow(REDIS_PIPELINED, "C", "stale"),
     *(YcsbRow(CLIENT, name) for name in "ABC"),
@@ -85,6 +90,7 @@ ROWS = (
 SUMMARY = {
     YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"): ("Reads/s, 64 pipelines of 16", "≥ 150,000"),
     YcsbRow(HTTP, "C", distribution="uniform"): ("Reads/s, 64 connections", ""),
+    YcsbRow(HTTP, "A"): ("50% reads and 50% writes per second, 64 connections", ""),
     YcsbRow(HTTP_LEADER, PUT): ("Writes/s, 256 connections to the leader", "≥ 10,000"),
     YcsbRow(HTTP_SINGLE, PUT): ("Writes/s, one connection", ""),
     YcsbRow(HTTP_FIXED, FIXED): ("latency (ms), median / p99 / p99.9", "< 1"),

@@ -1,27 +1,27 @@
-"""Starts the systems that `make bench` measures: five nodes of VaultDB, in one version or another, five of etcd, and
-one Redis.
+"""Starts the systems that `make bench` measures: five nodes of VaultDB, in one version or another, five of etcd, one
+Redis server, and a Valkey primary with four replicas.
 """
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.harness.cluster import PROGRAM, ROOT, LocalCluster
+from bench.harness.builds import PROGRAM, ROOT, is_compiled
+from bench.harness.cluster import LocalCluster, wait_until
 from bench.harness.etcd import EtcdCluster
 from bench.harness.ports import free_ports
-from bench.load.dialects import Dialect, EtcdDialect, HttpDialect, RedisServerDialect, RespDialect
-from vaultdb.errors import Unavailable
+from bench.load.dialects import Dialect, EtcdDialect, HttpDialect, RedisServerDialect, RespDialect, WaitaofDialect
 from vaultdb.files.redis_client import RedisAddress, RedisClient
-from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 NODES = 5
-_TIMEOUT_MS = 10_000
+SOURCE, VALKEY = "source build", "Valkey"
 
 
 class SystemUnderTest(NamedTuple):
@@ -37,7 +37,7 @@ class SystemUnderTest(NamedTuple):
     pids: list[int]
     """The pids of all processes that serve."""
     program: Path | None = None
-    """The source tree from which VaultDB runs, or None if the store is etcd or Redis."""
+    """The source tree from which VaultDB runs, or None if the store is another product."""
     leader: Callable[[], int] = lambda: 0
     """Returns the position of the current leader in each list of ports."""
     after_writes: Callable[[], None] = lambda: None
@@ -57,8 +57,8 @@ def vaultdb(
 ) -> Iterator[SystemUnderTest]:
     """Run five nodes of the checkout `program`. With `is_kept`, a retention rule covers all keys."""
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
-    compiled = ", compiled" if any(program.glob("vaultdb/raft/*.so")) else ""
     with LocalCluster(NODES, program=program, settings=settings) as cluster:
+        compiled = ", compiled" if is_compiled(program) else ""
         if is_kept:
             cluster.launch("retention", "set", "", "--all")
         ports = [cluster.ports(node) for node in range(NODES)]
@@ -105,38 +105,47 @@ def redis(settings: Mapping[str, object] | None = None) -> Iterator[SystemUnderT
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")  # both names lead to the same file
     if program is None:
         raise FileNotFoundError("redis-server is not installed (apt install redis-server)")
+    with _server(program, settings or {}) as (port, pid):
+        version = _info(port)["redis_version"]
+        yield SystemUnderTest("Redis", version, {"redis": [port]}, {"redis": RedisServerDialect}, [pid])
+
+
+@contextmanager
+def valkey() -> Iterator[SystemUnderTest]:
+    """Run a Valkey primary and four replicas, which all sync each write. The primary gets all requests, because the
+    reads of a replica may be stale. Raises FileNotFoundError if Valkey is not installed.
+    """
+    program = shutil.which("valkey-server", path=f"{sys.prefix}/valkey/bin") or shutil.which("valkey-server")
+    if program is None:
+        raise FileNotFoundError("valkey-server is not installed (make release-tools)")
+    with ExitStack() as stack:
+        port, pid = stack.enter_context(_server(program, {"repl-diskless-sync-delay": 0}))
+        replicas = [stack.enter_context(_server(program, {"replicaof": f"127.0.0.1 {port}"})) for _ in range(NODES - 1)]
+        wait_until(lambda: str(_info(port)).count("state=online") == len(replicas), "all replicas are online")
+        pids = [pid, *(pid for _, pid in replicas)]
+        yield SystemUnderTest(VALKEY, _info(port)["valkey_version"], {"redis": [port]}, {"redis": WaitaofDialect}, pids)
+
+
+@contextmanager
+def _server(program: str, settings: Mapping[str, object]) -> Iterator[tuple[int, int]]:
+    """Run a Redis or Valkey server that syncs each write, and yield its port and pid once it answers."""
     port = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="redis") as directory:
-        options = {
-            "bind": "127.0.0.1",
-            "port": port,
-            "dir": directory,
-            "save": "",
-            "appendonly": "yes",
-            "appendfsync": "always",
-            **(settings or {}),
-        }
-        line = ["redis-server", *(part for name, value in options.items() for part in (f"--{name}", str(value)))]
-        server = subprocess.Popen(line, executable=program, stdout=subprocess.DEVNULL)
+        options = {"bind": "127.0.0.1", "port": port, "dir": directory, "save": '""'}
+        options |= {"appendonly": "yes", "appendfsync": "always", **settings}
+        path = Path(directory, "redis.conf")
+        path.write_text("".join(f"{name} {value}\n" for name, value in options.items()), encoding="utf-8")
+        server = subprocess.Popen(["redis-server", path], executable=program, stdout=subprocess.DEVNULL)
         try:
-            yield SystemUnderTest(
-                "Redis", _redis_version(port), {"redis": [port]}, {"redis": RedisServerDialect}, [server.pid]
-            )
+            wait_until(lambda: _info(port), "the server answers")
+            yield port, server.pid
         finally:
-            server.terminate()
+            server.kill()
             server.wait()
 
 
-def _redis_version(port: int) -> str:
-    """Return the version once the server answers."""
-    deadline_ns = deadline_after_ms(_TIMEOUT_MS)
-    while True:
-        try:
-            with RedisClient(RedisAddress("127.0.0.1", port)) as client:
-                about = client.execute("INFO", "server")
-                assert isinstance(about, bytes)
-                return about.split(b"redis_version:")[1].split(b"\r\n")[0].decode()
-        except Unavailable:
-            if ms_until(deadline_ns) <= 0:
-                raise
-            sleep_ms(20)
+def _info(port: int) -> dict[str, str]:
+    with RedisClient(RedisAddress("127.0.0.1", port)) as client:
+        about = client.execute("INFO")
+    assert isinstance(about, bytes)
+    return dict(line.split(":", 1) for line in about.decode().splitlines() if ":" in line)

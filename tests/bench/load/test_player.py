@@ -16,6 +16,8 @@ from bench.load.player import RequestTape, TapeRequest, compile_player
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")]
 
+WAIT, WAITAOF = b"WAIT 2 0", b"WAITAOF 1 2 0"
+
 
 class Server(socketserver.ThreadingTCPServer):
     """Replies to each line with its entry in `answers`, sent in two pieces."""
@@ -49,6 +51,7 @@ def server() -> Iterator[Server]:
         b"get": b"$5\r\nvalue\r\n",
         b"many": b"*2\r\n$1\r\na\r\n*1\r\n:7\r\n",
         b"put": b"+OK\r\n",
+        WAIT: b":2\r\n",
         b"missing": b"$-1\r\n",
         b"refused": b"-CLUSTERDOWN no leader\r\n",
         b"http": b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nvalue",
@@ -132,6 +135,23 @@ def test_a_wrong_value_is_a_fault(program: Path, server: Server, protocol: str, 
     request = TapeRequest(0, f"{line}\r\n".encode(), expected=b"value" if is_right else b"another")
     played = RequestTape(program, protocol, [request], connections=1).play([server.server_address[1]])
     assert [fault.split(":")[0] for fault in played.faults] == ([] if is_right else ["a wrong answer"])
+
+
+def test_one_waitaof_follows_each_pipeline_that_writes(program: Path, server: Server) -> None:
+    server.answers[WAITAOF] = b"*2\r\n:1\r\n:2\r\n"
+    lines = (b"put", b"put", b"get", b"get", b"put", b"get")
+    requests = [TapeRequest(0, line + b"\r\n", is_write=line == b"put") for line in lines]
+    played = RequestTape(program, "waitaof", requests, connections=1, pipeline=2).play([server.server_address[1]])
+    assert server.received == [[b"put", b"put", WAIT, WAITAOF, b"get", b"get", b"put", b"get", WAIT, WAITAOF]]
+    assert (played.answered, played.faults) == (len(lines), [])
+
+
+@pytest.mark.parametrize("reply", [b"*2\r\n:1\r\n:1\r\n", b"*2\r\n:0\r\n:4\r\n", b"-ERR unknown command\r\n"])
+def test_a_waitaof_without_a_majority_is_an_error(program: Path, server: Server, reply: bytes) -> None:
+    server.answers[WAITAOF] = reply
+    request_tape = RequestTape(program, "waitaof", [TapeRequest(0, b"put\r\n", is_write=True)], connections=1)
+    with pytest.raises(OSError, match="has not confirmed a majority"):
+        request_tape.play([server.server_address[1]])
 
 
 def test_a_closed_connection_is_an_error(program: Path, server: Server) -> None:

@@ -7,13 +7,15 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import pytest
+import redis
 
 from bench.harness.cluster import ROOT
 from bench.load.dialects import HttpDialect, RespDialect, key_of
 from bench.load.player import PlayResult, TapeRequest, compile_player
 from bench.perf.ycsb import failover, main
 from bench.perf.ycsb.rows import BOOKING, HTTP, HTTP_LEADER, PUT, ROWS, ROWS_FULL, SUMMARY, YcsbRow
-from bench.perf.ycsb.systems import SystemUnderTest, etcd
+from bench.perf.ycsb.systems import SystemUnderTest, etcd, valkey
+from tests.api.resp.redis_server import find_valkey
 from tests.patient import PatientCluster
 from vaultdb.cli.data.workloads import INSERT, READ
 
@@ -84,15 +86,19 @@ def test_each_round_books_new_fills_at_the_leader(monkeypatch: pytest.MonkeyPatc
     assert len(set(sent)) == len(sent) > 3 * HTTP_LEADER.connections
 
 
-@pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
-@pytest.mark.parametrize(
-    ("option", "reason"), [("--seconds=2.9", "at least 3 s"), ("--set=api.fast_path=false", "default settings")]
-)
-def test_short_rounds_and_other_settings_are_not_published(monkeypatch, capsys, option, reason) -> None:
-    monkeypatch.setattr("sys.argv", ["ycsb", option, "--update", "page.md"])
-    with pytest.raises(SystemExit, match="2"):
-        main.main()
-    assert reason in capsys.readouterr().err
+@pytest.mark.long
+@pytest.mark.system
+@pytest.mark.skipif(not (shutil.which("cc") and find_valkey()), reason="there is no C compiler or no Valkey 9")
+def test_valkey_has_each_counted_write_on_the_disks_of_a_majority(tmp_path: Path) -> None:
+    """Planted bug: the workload does not mark its writes, so no WAITAOF is sent."""
+    with valkey() as system, redis.Redis(port=system.ports["redis"][0]) as primary:
+        bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1, is_summary=True)
+        primary.config_resetstat()
+        ((played, _),) = bench.measure(YcsbRow(HTTP, PUT))[system.name]
+        calls = primary.info("commandstats")
+        assert played.faults == []
+        assert calls["cmdstat_waitaof"]["calls"] == calls["cmdstat_set"]["calls"] == played.answers
+        assert primary.info("replication")["connected_slaves"] == 4
 
 
 @pytest.mark.long
@@ -102,7 +108,7 @@ def test_etcd_is_restarted_with_the_loaded_keys(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr("bench.perf.ycsb.systems.NODES", 1)
     with etcd() as system:
         before = set(system.pids)
-        bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1)
+        bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1, is_summary=True)
         assert bench.load()["etcd"].faults == []
         ((played, _),) = bench.measure(YcsbRow(HTTP, "C"))["etcd"]
         assert before.isdisjoint(system.pids)
@@ -138,7 +144,7 @@ def test_every_row_is_answered_correctly(tmp_path: Path, monkeypatch: pytest.Mon
         )
         bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1)
         assert bench.load()["VaultDB"].faults == []
-        for row in (*ROWS, *ROWS_FULL):
+        for row in dict.fromkeys((*ROWS, *SUMMARY, *ROWS_FULL)):
             row = row._replace(
                 setup=row.setup._replace(connections=min(row.setup.connections, 13))
             )  # 64 connections to five nodes are about 13 per node

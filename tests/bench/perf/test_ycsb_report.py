@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from xml.etree import ElementTree
 
 from bench.harness import tables
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb import chart, failover, main, report
+from bench.perf.ycsb import failover, main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, PUT, REDIS, ROWS, YcsbRow
-from bench.perf.ycsb.systems import SystemUnderTest
+from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, PUT, REDIS, ROWS, SUMMARY, YcsbRow
+from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest
 from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
 
@@ -82,19 +81,15 @@ def test_faults_name_their_row_and_system() -> None:
 
 def test_the_output_fits_the_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
-    found = {row: {name: [round_of(1_000)] for name in NAMES} for row in ROWS if not row.setup.rate}
-    fixed = {YcsbRow(HTTP_FIXED, FIXED): {name: [round_of(10, 1)] for name in NAMES}}
-    summary = report.summary(found | fixed, {fault: {"etcd": [1]} for fault in failover.FAULTS}, NAMES)
-    systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in NAMES]
-    loading = main.load_table(systems, dict.fromkeys(NAMES, round_of(0, 20).played))
-    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}\n\n{summary}")
+    names = ["VaultDB", SOURCE, "etcd", "Redis", VALKEY]
+    promised = {row: {name: [round_of(10, 1)] for name in names} for row in SUMMARY}
+    summary = report.summary(promised, {fault: {"etcd": [1]} for fault in failover.FAULTS}, names)
+    systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in names]
+    loading = main.load_table(systems, dict.fromkeys(names, round_of(0, 20).played))
+    tables.update(page, "Comparison with etcd and Redis", f"{loading}\n\n{summary}")
+    found = {row: {name: [round_of(1_000)] for name in names if name != VALKEY or row.needs_waitaof} for row in ROWS}
+    tables.update(page, "YCSB", report.tables(found, names))
     text = page.read_text(encoding="utf-8")
-    assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(found)
+    assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(ROWS) + sum(row.needs_waitaof for row in ROWS)
     assert "| etcd 1.0 | 1,000 |" in text
     assert text.count("\n") == PAGES["benchmarks"].read_text(encoding="utf-8").count("\n"), "the page has the same rows"
-
-
-def test_the_chart_is_an_image(tmp_path: Path) -> None:
-    found = {row: {name: [round_of(1_000)] for name in NAMES} for row in ROWS}
-    chart.draw(found, NAMES[:2], tmp_path)
-    assert ElementTree.parse(tmp_path / report.CHART).getroot().tag.endswith("svg")
