@@ -16,6 +16,8 @@ def own_bytes(page):
 
 
 class PageStore:
+    origin = b""
+
     def __init__(self):
         self.rows, self.named, self.loaded, self.calls = {}, 0, 0, 0
 
@@ -23,6 +25,9 @@ class PageStore:
         self.loaded += len(names)
         self.calls += 1
         return [decode_page(name, self.rows[name]) for name in names]
+
+    def page(self, name):
+        return self.load([name])[0]
 
     def checkpoint(self):
         pass

@@ -28,6 +28,7 @@ from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.server import RedisServer
 from vaultdb.api.resp.session import RedisServerIdentity
+from vaultdb.api.resp.txn import pages
 from vaultdb.api.status.host import HostMonitor
 from vaultdb.api.status.loop_hook import timed_iterations
 from vaultdb.api.transport.listeners import BACKLOG, Listeners, bind, bind_error
@@ -112,6 +113,7 @@ class ApiProcess:
         consensus = DealerLink(loop, self._context, node.consensus_endpoint)
         storage = DealerLink(loop, self._context, node.storage_endpoint)
         local = self._gateway = LocalNode(loop, consensus, storage, node, supervision, self._counters, self._stats)
+        pages.CACHE.shared = local.page_reader(()).cached
         authenticator = None
         if node.config.security.tokens:
             applied = AppliedTable.of(supervision.shared) if settings.shared_memory_reads else None

@@ -7,14 +7,13 @@ A small collection has no other pages.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
 import msgpack
 
 from vaultdb.btree.links import pack_page, unpack_page
-from vaultdb.btree.pages import EMPTY, Page, PageSource, encode_page, from_columns, parent_of, to_columns
+from vaultdb.btree.pages import EMPTY, STEP_PAGES, Page, PageSource, encode_page, from_columns, parent_of, to_columns
 from vaultdb.btree.tree import Tree
 
 TREES = {"list": 1, "set": 1, "hash": 1, "zset": 2, "stream": 5}
@@ -32,14 +31,16 @@ class Changes(NamedTuple):
     """The names of inner pages that must be deleted with all the pages below them."""
 
 
-@dataclass(slots=True, eq=False)
 class Collection:
-    kind: str
-    """The type, as the Redis command TYPE names it."""
-    source: PageSource
-    meta: bytes
-    """Further state, whose meaning depends on the kind."""
-    trees: list[Tree]
+    __slots__ = ("kind", "meta", "source", "trees")
+
+    def __init__(self, kind: str, source: PageSource, meta: bytes, trees: list[Tree]) -> None:
+        self.kind = kind
+        """The type, as the Redis command TYPE names it."""
+        self.source = source
+        self.meta = meta
+        """Further state, whose meaning depends on the kind."""
+        self.trees = trees
 
     @classmethod
     def new(cls, kind: str, source: PageSource) -> Collection:
@@ -100,7 +101,6 @@ class Collection:
 
     def _store_children(self, parent: Page, new_name: Callable[[], bytes], changes: Changes) -> list[bytes]:
         """Add the changed pages below an inner page to `changes`, and return the names of all its children."""
-        self.source.checkpoint()
         names = parent.values[:]
         for index, old in enumerate(names):
             if type(old) is Page:
@@ -110,4 +110,6 @@ class Collection:
                 changes.pages.append((name, encode_page(new), new))
                 if old.name:
                     changes.freed.append(old.name)
+                if not len(changes.pages) % STEP_PAGES:
+                    self.source.checkpoint()
         return names

@@ -5,8 +5,12 @@ It suffices to copy or free a tree, so the state machine never decodes the rest.
 
 from __future__ import annotations
 
-NAME_BYTES = 12
-_COUNT_BYTES = 4
+import re
+from typing import Final
+
+NAME_BYTES: Final = 12
+_COUNT_BYTES: Final = 4
+_NAME: Final = re.compile(rb".{1,%d}" % NAME_BYTES, re.DOTALL)
 
 
 def pack_page(children: list[bytes], body: bytes) -> bytes:
@@ -16,4 +20,4 @@ def pack_page(children: list[bytes], body: bytes) -> bytes:
 def unpack_page(page: bytes) -> tuple[list[bytes], bytes]:
     """Return the names of the children, and the body."""
     end = min(len(page), _COUNT_BYTES + NAME_BYTES * int.from_bytes(page[:_COUNT_BYTES]))
-    return [page[start : start + NAME_BYTES] for start in range(_COUNT_BYTES, end, NAME_BYTES)], page[end:]
+    return _NAME.findall(page, _COUNT_BYTES, end), page[end:]

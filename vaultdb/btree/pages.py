@@ -11,7 +11,6 @@ A column of keys or values that are all empty, as in lists and sets, is stored a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgpack
@@ -24,29 +23,47 @@ CHILDREN_MAX = 32
 SEPARATOR_BYTES_MAX = 8_192
 """The total size of an inner page's keys, unless it has too few children to be split."""
 ELEMENT_OVERHEAD_BYTES = 4
+STEP_PAGES = 16
+"""How many pages are encoded, decoded or cached between two checkpoints."""
 _NO_CHILDREN: list[int] = []
 
 
-@dataclass(slots=True, eq=False)
 class Page:
-    """A node of a tree. Neither it nor its lists are ever changed, so trees and caches can share it."""
+    """A node of a tree. Neither it nor its lists are ever changed, so trees and caches can share it.
 
-    name: bytes
-    """The name under which this page or its previous version is stored, if it is not new or a root."""
-    height: int
-    """The distance to the leaves, which is 0 for a leaf."""
-    keys: list[bytes]
-    """In an inner page, keys[i] <= every key below child i < keys[i + 1]. Its first key is not used."""
-    values: list[Any]
-    """The values of a leaf, or the children of an inner page: a name, or a Page that is not stored yet."""
-    counts: list[int]
-    """The number of elements below each child."""
-    sizes: list[int]
-    """The size in bytes of the elements below each child."""
-    count: int
-    size_bytes: int
-    unstored_bytes: int = 0
-    """The size of the elements and separators in this page and below it that a commit would have to write."""
+    It is not a dataclass, whose constructor would be interpreted even in the compiled build.
+    """
+
+    __slots__ = ("count", "counts", "height", "keys", "name", "size_bytes", "sizes", "unstored_bytes", "values")
+
+    def __init__(
+        self,
+        name: bytes,
+        height: int,
+        keys: list[bytes],
+        values: list[Any],
+        counts: list[int],
+        sizes: list[int],
+        count: int,
+        size_bytes: int,
+        unstored_bytes: int = 0,
+    ) -> None:
+        self.name = name
+        """The name under which this page or its previous version is stored, if it is not new or a root."""
+        self.height = height
+        """The distance to the leaves, which is 0 for a leaf."""
+        self.keys = keys
+        """In an inner page, keys[i] <= every key below child i < keys[i + 1]. Its first key is not used."""
+        self.values = values
+        """The values of a leaf, or the children of an inner page: a name, or a Page that is not stored yet."""
+        self.counts = counts
+        """The number of elements below each child."""
+        self.sizes = sizes
+        """The size in bytes of the elements below each child."""
+        self.count = count
+        self.size_bytes = size_bytes
+        self.unstored_bytes = unstored_bytes
+        """The size of the elements and separators in this page and below it that a commit would have to write."""
 
     @property
     def is_overfull(self) -> bool:
@@ -63,6 +80,13 @@ class Page:
     def is_oversized(self) -> bool:
         """Whether a page that cannot be split is larger than usual, because of one element or a few separators."""
         return sum(map(len, self.keys)) > SEPARATOR_BYTES_MAX if self.height else self.size_bytes > LEAF_BYTES_MAX
+
+    def as_root(self) -> Page:
+        """Return this page without its name."""
+        return Page(
+            b"", self.height, self.keys, self.values, self.counts, self.sizes, self.count, self.size_bytes,
+            self.unstored_bytes,
+        )  # fmt: skip
 
     def part(self, name: bytes, start: int, stop: int) -> Page:
         """Return a page with a range of this page's elements or children."""
@@ -83,8 +107,14 @@ class Page:
 class PageSource(Protocol):
     """Provides the pages of one collection. Its methods may suspend the caller, or raise any exception."""
 
-    def load(self, names: Sequence[bytes], /) -> Sequence[Page]:
-        """Return the pages with these names, in order."""
+    origin: bytes
+    """The prefix that turns the name of a page into its address."""
+
+    def load(self, addresses: list[bytes], /) -> list[Page]:
+        """Return the pages at these addresses, in order. They may belong to any collection of the transaction."""
+
+    def page(self, address: bytes, /) -> Page:
+        """Like `load`, but cheaper for one page."""
 
     def checkpoint(self) -> None:
         """Let other work run if the caller's time slice has ended."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
 from itertools import accumulate, chain, pairwise
 from typing import Any
 
@@ -18,19 +17,23 @@ from vaultdb.btree.pages import ELEMENT_OVERHEAD_BYTES, EMPTY, Page, PageSource,
 
 _Path = list[tuple[Page, int]]
 """The inner pages from the root downwards, each with the index of the next page among its children."""
+Search = tuple["Tree", bytes | None]
+"""A tree, and the key of one of its leaves. None stands for the first leaf. In a list, any key finds the last one."""
 _BATCH_ELEMENTS = 256
 _PREFETCH_LEAF_BYTES_MAX = 16_384
 """A larger leaf is loaded only when it is needed, so that a batch of them cannot exhaust the memory."""
 
 
-@dataclass(slots=True, eq=False)
 class Tree:
-    root: Page
-    source: PageSource
-    garbage: Any = None
-    """The stored pages that are no longer used, as a linked list that forks can share: a name, whether the pages below
-    it are meant too, and the rest of the list.
-    """
+    __slots__ = ("garbage", "root", "source")
+
+    def __init__(self, root: Page, source: PageSource, garbage: Any = None) -> None:
+        self.root = root
+        self.source = source
+        self.garbage = garbage
+        """The stored pages that are no longer used, as a linked list that forks can share: a name, whether the pages
+        below it are meant too, and the rest of the list.
+        """
 
     def __len__(self) -> int:
         return self.root.count
@@ -102,25 +105,21 @@ class Tree:
     def _prefetched(self, keys: Sequence[bytes]) -> Iterator[bytes]:
         for start in range(0, len(keys), _BATCH_ELEMENTS):
             batch = keys[start : start + _BATCH_ELEMENTS]
-            level = [self.root] * len(batch)
-            for height in range(self.root.height, 0, -1):
-                places = [(page, bisect_right(page.keys, key, 1) - 1) for page, key in zip(level, batch, strict=True)]
-                level = self._load(
-                    [page.values[at] for page, at in places if height > 1 or page.sizes[at] <= _PREFETCH_LEAF_BYTES_MAX]
-                )
+            prefetch([(self, key) for key in batch])
             for key in batch:
                 self.source.checkpoint()
                 yield key
 
     def _load(self, children: list[Any]) -> list[Page]:
         """Return the pages for some children of inner pages."""
-        names = list({child: None for child in children if type(child) is not Page})
-        loaded = dict(zip(names, self.source.load(names), strict=True)) if names else {}
-        return [loaded.get(child, child) for child in children]
+        origin = self.source.origin
+        addresses = [origin + child for child in children if type(child) is not Page]
+        loaded = iter(self.source.load(addresses) if addresses else [])
+        return [child if type(child) is Page else next(loaded) for child in children]
 
     def _child(self, page: Page, index: int) -> Page:
         child = page.values[index]
-        return child if type(child) is Page else self.source.load((child,))[0]
+        return child if type(child) is Page else self.source.page(self.source.origin + child)
 
     def _find_key(self, key: bytes) -> tuple[_Path, Page, int]:
         """Return the path to the leaf in which a key belongs, that leaf, and the key's index in it."""
@@ -277,7 +276,7 @@ class Tree:
         while page.height and len(page.keys) == 1:
             page = self._child(page, 0)
             self._free(page)
-            page = replace(page, name=b"")
+            page = page.as_root()
         self.root = page if page.count else EMPTY
         self.source.check_change(page.unstored_bytes)
 
@@ -308,6 +307,25 @@ class Tree:
             self.source.checkpoint()
             for grandchild in child.values:
                 self._detach(grandchild, height - 1)
+
+
+def prefetch(searches: Sequence[Search]) -> None:
+    """Load the pages on the way to some leaves, with one request for each level of all the trees together."""
+    level = [(tree.source.origin, tree.root, key) for tree, key in searches if tree.root.height]
+    while level:
+        pages_at: dict[bytes, Any] = {}
+        below: list[tuple[bytes, Any, bytes | None]] = []
+        for origin, page, key in level:
+            index = 0 if key is None else bisect_right(page.keys, key, 1) - 1
+            child: Any = page.values[index]
+            if type(child) is not Page and (page.height > 1 or page.sizes[index] <= _PREFETCH_LEAF_BYTES_MAX):
+                child = origin + child
+                pages_at[child] = None
+            if page.height > 1:
+                below.append((origin, child, key))
+        if addresses := list(pages_at):
+            pages_at = dict(zip(addresses, searches[0][0].source.load(addresses), strict=True))
+        level = [(origin, pages_at.get(child, child), key) for origin, child, key in below]
 
 
 def _with_children(page: Page, start: int, stop: int, keys: list[bytes], children: list[Page]) -> Page:

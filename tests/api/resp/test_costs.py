@@ -170,6 +170,8 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(tree_pages, "LEAF_BYTES_MAX", 64)
     monkeypatch.setattr(tree_pages, "CHILDREN_MAX", 8)
     monkeypatch.setattr(pages, "_SHORT_STEPS", 0)
+    monkeypatch.setattr(pages, "STEP_PAGES", 4)
+    monkeypatch.setattr("vaultdb.btree.collection.STEP_PAGES", 4)
     monkeypatch.setattr(tree, "_BATCH_ELEMENTS", 8)
     monkeypatch.setattr(access, "_BATCH_ELEMENTS", 8)
     monkeypatch.setattr(access, "_SORT_RUN_ELEMENTS", 32)
@@ -202,6 +204,7 @@ def test_ten_times_the_size_of_similar_elements():
         assert large < 1.1 * small, line
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(
     "line",
     [
@@ -239,6 +242,7 @@ def counting(function, calls):
     return lambda *arguments, **options: calls.append(1) or function(*arguments, **options)
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("line", ["HMGET hash *M", "HRANDFIELD hash N WITHVALUES", "XREAD STREAMS *S *0"])
 def test_a_reply_is_refused_as_soon_as_it_is_too_large(monkeypatch, line):
     data = world(30, 20_000, "HSET hash *M,M; *XADD S 1-1 M M")

@@ -78,4 +78,6 @@ class StoredPages:
                 raise Busy("the snapshot that the command was reading is no longer available; send it again")
             self._view = reply.view
             found += reply.found
+            if not are_keys:
+                break
         return found

@@ -73,15 +73,16 @@ class Execution:
                 self._permits.medium.release()
 
     async def fetch(self, addresses: Sequence[bytes], cached: list[bytes | None] | None = None) -> list[bytes]:
-        """Return stored pages. Raises CollectionChanged, CommandError or Rejected."""
+        """Return the stored pages at some leading addresses. Raises CollectionChanged, CommandError or Rejected."""
         pages = cached or self.reader.cached(addresses)
         missing = [at for at, page in enumerate(pages) if page is None]
-        for at, page in zip(missing, await self.reader.fetch([addresses[at] for at in missing]), strict=True):
+        for at, page in zip(missing, await self.reader.fetch([addresses[at] for at in missing]), strict=False):
             if page is None:
                 is_in_view = self.reader.has_view and not self._attempt.is_mixed
-                raise self._damaged(addresses[at]) if is_in_view else CollectionChanged
+                is_damaged = is_in_view and not self._attempt.stop_prefetching()
+                raise self._damaged(addresses[at]) if is_damaged else CollectionChanged
             pages[at] = page
-        return self._counted(cast("list[bytes]", pages))
+        return self._counted(cast("list[bytes]", pages[: pages.index(None)] if None in pages else pages))
 
     def _fetch_in_greenlet(self, addresses: list[bytes]) -> list[bytes]:
         self._fetched_pages += len(addresses)
@@ -92,7 +93,7 @@ class Execution:
 
     def _counted(self, pages: list[bytes]) -> list[bytes]:
         if (refusal := self._refusal()) is not None:
-            raise refusal
+            raise CollectionChanged if type(refusal) is LimitExceeded and self._attempt.stop_prefetching() else refusal
         self._fetched_bytes += sum(map(len, pages))
         return pages
 

@@ -50,7 +50,9 @@ class ScriptJob(NamedTuple):
     """
     has_permit: bool = False
     pages: Sequence[bytes] = ()
-    """The pages that a waiting job has asked for."""
+    """The pages that a waiting job has asked for, or at least the first one."""
+    looks_ahead: bool = False
+    """Whether a waiting job may skip the next commands that lack pages (scripts/look_ahead.py)."""
     guesses: bool = False
     """Whether a waiting job must guess instead (scripts/fetcher.py)."""
     hash_bytes_max: int = limits.VALUE_BYTES_MAX

@@ -14,7 +14,7 @@ from vaultdb import limits
 from vaultdb.api.resp.replies import LimitExceeded
 from vaultdb.btree.collection import Collection
 from vaultdb.btree.links import NAME_BYTES, unpack_page
-from vaultdb.btree.pages import Page, decode_page, encode_page
+from vaultdb.btree.pages import STEP_PAGES, Page, decode_page, encode_page
 from vaultdb.btree.tree import Tree
 from vaultdb.kv import commands
 from vaultdb.kv.pages import ID_BYTES, STAMP_BYTES
@@ -25,7 +25,6 @@ CHANGE_TOO_LARGE = (
 )
 _SHORT_STEPS = 24
 """Work of up to this many checkpoints is a small request, which is never interrupted."""
-_FETCH_PAGES, _STEP_PAGES = 32, 16
 _DECODED_PAGE_BYTES, _DECODED_ELEMENT_BYTES = 500, 100
 """Estimates of the memory that Python objects add to a page, and to each of its elements."""
 
@@ -36,6 +35,9 @@ class TransactionNeeded(Exception):
 
 class PageCache:
     """The most recently used pages, decoded, by their address."""
+
+    shared: Callable[[list[bytes]], Sequence[bytes | None]] = staticmethod(lambda _: [None])
+    """Looks up stored pages in the node's larger cache in shared memory, if this process can read that."""
 
     def __init__(self) -> None:
         self._pages: OrderedDict[bytes, tuple[Page, int]] = OrderedDict()
@@ -48,7 +50,8 @@ class PageCache:
         return cached[0]
 
     def add(self, address: bytes, page: Page, stored_bytes: int) -> None:
-        self.discard(address)
+        if address in self._pages:
+            self.discard(address)
         size_bytes = stored_bytes + _DECODED_PAGE_BYTES + _DECODED_ELEMENT_BYTES * len(page.keys)
         self._pages[address] = page, size_bytes
         self.size_bytes += size_bytes
@@ -64,8 +67,14 @@ CACHE = PageCache()
 """The cache of this process. All clients can share it, because an address is found only through its key's root."""
 
 
-def _cannot_wait(*_: object) -> NoReturn:
+def _cannot_wait() -> NoReturn:
     raise TransactionNeeded
+
+
+def _fetch_shared(addresses: list[bytes]) -> Sequence[bytes]:
+    if None in (found := CACHE.shared(addresses)):
+        raise TransactionNeeded
+    return cast("Sequence[bytes]", found)
 
 
 class PageLoader:
@@ -74,9 +83,11 @@ class PageLoader:
     __slots__ = ("_fetch", "_pause", "_steps")
 
     def __init__(
-        self, fetch: Callable[[list[bytes]], Sequence[bytes]] = _cannot_wait, pause: Callable[[], None] = _cannot_wait
+        self, fetch: Callable[[list[bytes]], Sequence[bytes]] = _fetch_shared, pause: Callable[[], None] = _cannot_wait
     ) -> None:
-        """`fetch` returns the stored pages at some addresses. `pause` lets other work run if the time slice is over."""
+        """`fetch` returns the stored pages at some addresses, or at least the first one. `pause` lets other work run if
+        the time slice is over. By default, the loader raises TransactionNeeded instead of waiting.
+        """
         self._fetch, self._pause, self._steps = fetch, pause, 0
 
     def checkpoint(self) -> None:
@@ -84,19 +95,27 @@ class PageLoader:
         if self._steps > _SHORT_STEPS:
             self._pause()
 
-    def load(self, collection: bytes, names: Sequence[bytes]) -> list[Page]:
-        self._steps += len(names) - 1
+    def page(self, address: bytes) -> Page:
+        self._steps += 1
+        return CACHE.get(address) or self._load_missing([address])[0]
+
+    def load(self, addresses: list[bytes]) -> list[Page]:
+        self._steps += len(addresses) - 1
         self.checkpoint()
-        pages = [CACHE.get(collection + name) for name in names]
-        if None in pages:
-            missing = [at for at, page in enumerate(pages) if page is None]
-            for first in range(0, len(missing), _FETCH_PAGES):
-                part = missing[first : first + _FETCH_PAGES]
-                for at, stored in zip(part, self._fetch([collection + names[at] for at in part]), strict=True):
-                    page = pages[at] = decode_page(names[at], stored)
-                    CACHE.add(collection + names[at], page, len(stored))
+        cached = [*map(CACHE.get, addresses)]
+        missing = [address for address, page in zip(addresses, cached, strict=True) if page is None]
+        loaded = iter(self._load_missing(missing))
+        return [page or next(loaded) for page in cached]
+
+    def _load_missing(self, addresses: list[bytes]) -> list[Page]:
+        pages: list[Page] = []
+        while part := addresses[len(pages) : len(pages) + limits.STEP_ROWS]:
+            for address, stored in zip(part, self._fetch(part), strict=False):
+                if not len(pages) % STEP_PAGES:
                     self.checkpoint()
-        return cast("list[Page]", pages)
+                pages.append(page := decode_page(address[ID_BYTES:], stored))
+                CACHE.add(address, page, len(stored))
+        return pages
 
 
 def check_change(size_bytes: int) -> None:
@@ -108,16 +127,13 @@ def check_change(size_bytes: int) -> None:
 class _Source:
     """The PageSource of one collection. Until a copy is stored, it reads the pages of its `origin`."""
 
-    __slots__ = ("checkpoint", "id", "loader", "origin")
+    __slots__ = ("checkpoint", "id", "load", "loader", "origin", "page")
     check_change = staticmethod(check_change)
 
     def __init__(self, loader: PageLoader, stored_id: bytes = b"", origin: bytes = b"") -> None:
-        self.loader, self.checkpoint = loader, loader.checkpoint
+        self.loader, self.checkpoint, self.load, self.page = loader, loader.checkpoint, loader.load, loader.page
         self.id = stored_id or os.urandom(ID_BYTES)
         self.origin = origin or self.id
-
-    def load(self, names: Sequence[bytes], /) -> list[Page]:
-        return self.loader.load(self.origin, names)
 
 
 def new_collection(kind: str, loader: PageLoader) -> Collection:
@@ -147,8 +163,9 @@ def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.
     source, stamp, numbers = cast(_Source, collection.source), os.urandom(STAMP_BYTES), count()
     top, written, freed, detached = collection.changes(lambda: stamp + next(numbers).to_bytes(NAME_BYTES - STAMP_BYTES))
     flat: list[bytes] = []
-    for name, stored, page in written:
-        source.checkpoint()
+    for number, (name, stored, page) in enumerate(written):
+        if not number % STEP_PAGES:
+            source.checkpoint()
         CACHE.add(source.id + name, page, len(stored))
         flat += name, stored
     if source.origin != source.id:
@@ -157,7 +174,7 @@ def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.
         stamp, freed, detached = b"", [], []
     for number, name in enumerate(freed, 1):
         CACHE.discard(source.id + name)
-        if not number % _STEP_PAGES:
+        if not number % STEP_PAGES:
             source.checkpoint()
     operation = commands.PagesOp(commands.PAGES, key, source.id, stamp, flat, b"".join(freed), b"".join(detached))
     return source.id + top, operation if flat or freed or detached else None
@@ -165,7 +182,7 @@ def encode_changes(key: bytes, collection: Collection) -> tuple[bytes, commands.
 
 def _subtrees(source: _Source, names: list[bytes]) -> Iterator[bytes]:
     """Yield the name and then the stored form of each of these pages, and of all pages below them."""
-    for page in source.load(names):
+    for page in source.load([source.origin + name for name in names]):
         source.checkpoint()
         yield from (page.name, encode_page(page))
         if page.height:

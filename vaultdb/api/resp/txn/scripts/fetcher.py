@@ -3,7 +3,7 @@
 Each undeclared key costs a round trip. After some of them, the script therefore *guesses*: it treats further keys as
 missing, and runs on only to collect their names. They are then read together for the next run, which may make four
 times as many round trips. A script with N such keys thus needs one more run, or O(log N) if each value names the
-next key.
+next key. A script that fetches many single pages is told to look ahead in a similar way (look_ahead.py).
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from vaultdb.api.resp.txn.permits import SHORT_BYTES
 from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess
 
 _FIRST_FETCHES = 8
+_LOOK_AHEAD_AFTER = (16, 64, 256)
+"""The numbers of single pages after which a script looks ahead."""
 
 
 class ScriptFetcher:
@@ -32,17 +34,23 @@ class ScriptFetcher:
         self._execution = execution
         self._count_subscribers = count_subscribers
         self._fetches_left = _FIRST_FETCHES << 2 * attempt.guesses
-        self._listed_bytes = 0
+        self._listed_bytes = self._single_pages = 0
 
     async def run(self, process: ScriptProcess, job: ScriptJob) -> JobOutcome:
         outcome = await process.execute_alone(job, self._fetch)
         # Values from different moments, or guesses, may have caused the failure.
-        return MissingData() if isinstance(outcome, JobRefused) and self._attempt.is_mixed else outcome
+        if isinstance(outcome, JobRefused) and (self._attempt.stop_prefetching() or self._attempt.is_mixed):
+            return MissingData()
+        return outcome
 
     async def _fetch(self, missing: MissingData) -> ScriptJob:
         attempt = self._attempt
         if missing.pages:
-            return EMPTY_JOB._replace(pages=await self._execution.fetch(missing.pages))
+            pages, is_single = await self._execution.fetch(missing.pages), len(missing.pages) == 1
+            self._single_pages += is_single
+            looks_ahead = is_single and attempt.may_prefetch and self._single_pages in _LOOK_AHEAD_AFTER
+            attempt.has_prefetched |= looks_ahead
+            return EMPTY_JOB._replace(pages=pages, looks_ahead=looks_ahead)
         await resolve(attempt, missing, self._count_subscribers)
         attempt.is_mixed |= bool(missing.keys)
         self._fetches_left -= bool(missing.keys)
