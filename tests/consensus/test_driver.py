@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.consensus.chaos import Run
 from tests.consensus.cluster import PAYLOAD, Cluster, Member
 from vaultdb import limits
 from vaultdb.consensus.peers.format import (
@@ -372,12 +371,25 @@ def test_status_reports_since_when_a_peer_is_disconnected(cluster: Cluster) -> N
     assert away_ms() == [None]
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, *range(2, 8)))])
-def test_whole_drivers_in_chaos(tmp_path: Path, seed: int) -> None:
-    """Runs with pauses, one-way disconnects, slow disks, full queues and storage restarts. See `chaos`."""
-    run = Run(seed, tmp_path)
-    assert run.run() > 100
-    run.close()
+def test_proposals_are_committed_once_despite_lost_frames_and_restarts(cluster: Cluster) -> None:
+    """tests/simulation checks this more thoroughly, but cannot run with compiled modules."""
+    for batch in range(1, 600):
+        member = cluster.rng.choice(cluster.members)
+        member.propose(batch, queued=batch % 5 == 0)
+        member.submit_read(-batch)
+        member.syncs, member.fails_to_send = cluster.rng.random() < 0.8, cluster.rng.random() < 0.1
+        if batch % 100 == 0:
+            victim = cluster.leader() or member
+            victim.kill()
+            victim.start()
+        cluster.step(loss=0.05)
+    for member in cluster.members:
+        member.syncs, member.fails_to_send = True, False
+    cluster.run(3_000)
+    committed, *others = [member.committed_batches() for member in cluster.members]
+    refused = {(m.node.id, one.batch) for m in cluster.members for one in m.answers if type(one) is ipc.Rejected}
+    assert others == [committed, committed]
+    assert len(set(committed) - refused) == len(committed) > 100
 
 
 def test_queued_is_answered_before_commit_while_the_queue_has_room(cluster: Cluster) -> None:

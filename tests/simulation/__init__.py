@@ -28,6 +28,7 @@ a time limit.
     read_path           all kinds of commands and reads at a lease holder, with the real code in place of the models
     standby             automatic replacement and leader priorities, under long outages and flapping links
     links               exchanged addresses, late names, and the leader's decisions while single links are broken
+    real_logs           real log files in addition to the model, and requests while a minority stays down
     wake_ups            the check that a process never sleeps while it has work
     liveness            the checks that the cluster recovers after the faults stop
     cluster, runner     running one seed; running many

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
@@ -33,7 +34,6 @@ ADMIN = "done"
 
 
 class Pending(NamedTuple):
-    kind: type[ipc.Numbered]
     key: int
     done: Done
 
@@ -77,10 +77,12 @@ class SimulatedApi:
         self.instance_id = world.rng.getrandbits(30)
         self._batches = 0
         self._pending: dict[int, Pending] = {}
+        self.replies: Counter[int] = Counter()
+        """The number of the driver's replies to each batch."""
         self.is_dead = False
 
     def write(self, payload: bytes, *, queued: bool, timeout_ms: float, done: Done) -> None:
-        self._submit(ipc.Propose, 0, done, timeout_ms, queued, payload)
+        self.submit(ipc.Propose, 0, done, timeout_ms, queued, payload)
 
     def read(self, key: int, *, timeout_ms: float, done: Done) -> None:
         now_ns = self._clock.now_ns()
@@ -92,12 +94,12 @@ class SimulatedApi:
                 self._read_by_lease(key, index, timeout_ms, done)
                 return
         self._next_request_ns = now_ns + _REQUEST_INTERVAL_NS
-        self._submit(ipc.ReadIndex, key, done, timeout_ms, -1)
+        self.submit(ipc.ReadIndex, key, done, timeout_ms, -1)
 
     def _read_by_lease(self, key: int, index: int, timeout_ms: float, done: Done) -> None:
         self.leased_total += 1
         self._batches += 1
-        self._pending[self._batches] = Pending(ipc.ReadIndex, key, done)
+        self._pending[self._batches] = Pending(key, done)
         value, applied = self._neighbours.cached(key)
         found = [(b"", 1) if value else None]
         if self._wants_lease and applied < index and self._lease.are_current([key_bytes(key)], found, applied):
@@ -111,16 +113,18 @@ class SimulatedApi:
 
     def _retry(self, batch: int, timeout_ms: float) -> None:
         if (pending := self._pending.pop(batch, None)) is not None and not self.is_dead:
-            self._submit(ipc.ReadIndex, pending.key, pending.done, timeout_ms, -1)
+            self.submit(ipc.ReadIndex, pending.key, pending.done, timeout_ms, -1)
 
     def administer(self, operation: str, argument: Any, *, timeout_ms: float, done: Done) -> None:
-        self._submit(ipc.Admin, 0, done, timeout_ms, operation, argument)
+        self.submit(ipc.Admin, 0, done, timeout_ms, operation, argument)
 
-    def _submit(self, kind: type[ipc.Numbered], key: int, done: Done, timeout_ms: float, *rest: Any) -> None:
+    def submit(self, kind: type[ipc.Numbered], key: int, done: Done, timeout_ms: float, *rest: Any) -> int:
+        """Send a request to the driver, and return its batch number."""
         self._batches += 1
-        self._pending[self._batches] = Pending(kind, key, done)
+        self._pending[self._batches] = Pending(key, done)
         deadline_ns = self._clock.now_ns() + int(timeout_ms * NS_PER_MS)
         self._neighbours.send_to_driver(kind(self.instance_id, self._batches, deadline_ns, *rest))
+        return self._batches
 
     # Replies.
 
@@ -128,15 +132,14 @@ class SimulatedApi:
         """Receive a message from the driver."""
         answer = ipc.decode(message)
         kind, instance_id, batch = type(answer), answer.instance_id, answer.batch
-        pending = self._pending.get(batch)
-        if instance_id != self.instance_id or pending is None:
+        if instance_id != self.instance_id:
             return True
-        if kind is ipc.ReadState:
+        self.replies[batch] += 1
+        if kind is ipc.ReadState and (pending := self._pending.get(batch)) is not None:
             delay_ns = self._world.between_ms(*_LOCAL_MS)
             self._world.after(delay_ns, self._read_storage, batch, pending.key, answer.index)
         elif kind is ipc.Rejected:
-            if pending.kind is ipc.Propose:
-                self._ledger.refused((self._node, instance_id, batch))
+            self._ledger.refused((self._node, instance_id, batch))
             self._finish(batch, REJECTED, f"{answer.code}: {answer.message}")
         elif kind is ipc.Document:
             self._finish(batch, ADMIN, answer.fields)

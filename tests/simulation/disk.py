@@ -93,6 +93,7 @@ class Disk:
         """The log is compacted only at multiples of this, just as a real log is compacted only at segment
         boundaries.
         """
+        self.on_write: Callable[[LogWrite], None] = lambda _: None
 
     def copy(self) -> Disk:
         other = Disk(self.image.memberships.newest, self.log_id, self.grain)
@@ -115,6 +116,7 @@ class Disk:
             self.hard_state = write.hard_state
         self.notes = write.notes or self.notes
         self.image.take(write)
+        self.on_write(write)
 
     def holds(self, term: int, index: int) -> bool:
         return self.image.holds(term, index)

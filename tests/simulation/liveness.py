@@ -37,7 +37,7 @@ class Liveness:
         member, and check that all reach the same state.
         """
         deadline_ns = self._world.now_ns + CONVERGENCE_MS * NS_PER_MS
-        self._wait("leader whom all members follow", deadline_ns, lambda: bool(self.settled()))
+        self.wait("leader whom all members follow", deadline_ns, lambda: bool(self.settled()))
         members = self.settled()
         for number, member in enumerate(members, start=1000):
             for is_read in (False, True):
@@ -45,10 +45,10 @@ class Liveness:
                 client.is_stopped = True
                 operation = client.start_operation(0, is_read=is_read, of=member.id)
                 what = f"{'read' if is_read else 'write'} through n{member.id}"
-                self._wait(what, deadline_ns, partial(self._is_settled_for, member, operation))
-        self._wait("equal states", deadline_ns, self._is_even)
+                self.wait(what, deadline_ns, partial(self._is_settled_for, member, operation))
+        self.wait("equal states", deadline_ns, self._is_even)
 
-    def _wait(self, what: str, deadline_ns: int, done: Callable[[], bool]) -> None:
+    def wait(self, what: str, deadline_ns: int, done: Callable[[], bool]) -> None:
         if done() or self._world.run_until(deadline_ns, done):
             return
         nodes = [_state_of(member) for member in self._cluster.members.values() if member.is_up]

@@ -132,7 +132,7 @@ class Member:
 
     def _make_processes(self) -> None:
         rng, node = self.world.rng, self.node
-        self.log = SimulatedLog(self.disk)
+        self.log = self._open_log()
         self.writer = SimulatedWriter(self.world, self.clock, self.disk, self.pace.sync_ns, self._wake_soon)
         lease = SharedLease(self._shared)
         self.api = self._start_api()
@@ -163,6 +163,9 @@ class Member:
                 new_cluster_id=f"{rng.getrandbits(128):032x}",
             ),
         )
+
+    def _open_log(self) -> SimulatedLog:
+        return SimulatedLog(self.disk)
 
     def _start_api(self) -> SimulatedApi:
         shown = self.shown if self.plan.shares_leases else None

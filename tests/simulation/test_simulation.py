@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -16,6 +18,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
 from tests.simulation.plan import LINK_SEEDS, QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
+from tests.simulation.real_logs import RealLogCluster
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
@@ -100,6 +103,19 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
 def test_collected_writes_keep_their_order_under_faults(first: int, seeds: int) -> None:
     collected = sum(run_seed(QUEUED_SEEDS + seed).writes_collected for seed in range(first, first + seeds))
     assert collected > 20 * seeds
+
+
+@pytest.mark.sources
+@pytest.mark.repeats("seed", quick=1)
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_real_logs_survive_faults_and_a_bare_majority_serves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    for name in ("os.fsync", "os.fdatasync"):
+        monkeypatch.setattr(name, lambda _: None)
+    with closing(RealLogCluster(seed, tmp_path)) as cluster:
+        cluster.run()
+    assert cluster.checks.ledger.commands > 100
 
 
 def test_every_node_reports_its_status() -> None:

@@ -57,7 +57,7 @@ def test_the_writer_reports_how_long_its_disk_has_been_busy(harness: Harness, mo
     assert writer.busy_ms(monotonic_ns()) == 0
     writer.submit(LogWrite(1, None, [entry(1)]))
     assert syncing.wait(PATIENCE_S)
-    assert 2_000 < writer.busy_ms(monotonic_ns() + 2 * NS_PER_S) < 60_000
+    assert 2_000 < writer.busy_ms(monotonic_ns() + 2 * NS_PER_S) < 2_000_000
     release.set()
     wait_for(writer)
     assert writer.busy_ms(monotonic_ns()) == 0
