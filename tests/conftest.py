@@ -61,8 +61,8 @@ _RELEASE_TESTS = (
     *(
         f"tests/system/test_{name}.py"
         for name in (
-            "byte_flips", "disk_faults", "exactly_once", "leader_faults", "nemesis", "night", "operations", "power_cut",
-            "process_kills", "redis_lock", "watch_events", "watched_counter",
+            "alerting", "byte_flips", "disk_faults", "exactly_once", "leader_faults", "nemesis", "operations",
+            "power_cut", "process_kills", "redis_lock", "redis_transactions", "watch_events",
         )
     ),
 )  # fmt: skip

@@ -24,7 +24,7 @@ NODES = tuple(
 )
 
 
-def growth_in(directory: Path, cluster: FakeMembers, progress: Callable[[str], None] = print) -> ClusterExpansion:
+def expansion_in(directory: Path, cluster: FakeMembers, progress: Callable[[str], None] = print) -> ClusterExpansion:
     """Return a ClusterExpansion for nodes that all have a data directory in `directory`."""
     config = Config(nodes=NODES, data_dir=str(directory))
     for node in NODES:
@@ -49,58 +49,58 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
 def test_new_nodes_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) -> None:
     """Planted bugs: a node is promoted before it has any data; an existing member is added again."""
     cluster, messages = FakeMembers(row(0, "node0", 100)), list[str]()
-    growth = growth_in(tmp_path, cluster, messages.append)
+    expansion = expansion_in(tmp_path, cluster, messages.append)
     for _ in range(2):
-        growth.step(seen(cluster, [1, 2]))
+        expansion.step(seen(cluster, [1, 2]))
         cluster.rows[-1]["caught_up"] = False
     assert [(change["change"], change["id"]) for change in cluster.admin_requests] == [("add", 1), ("add", 2)]
-    assert growth.is_in_progress(seen(cluster, []))
+    assert expansion.is_in_progress(seen(cluster, []))
     for one in cluster.rows[1:]:
         one |= {"caught_up": one["id"] == 2, "incarnation": "00ff"}
-    growth.step(seen(cluster, []))
+    expansion.step(seen(cluster, []))
     assert cluster.admin_requests[2:] == [{"change": "promote", "id": 2}]
     cluster.rows[1]["caught_up"] = True
-    growth.step(seen(cluster, []))
-    growth.step(seen(cluster, []))
-    assert not growth.is_in_progress(seen(cluster, []))
+    expansion.step(seen(cluster, []))
+    expansion.step(seen(cluster, []))
+    assert not expansion.is_in_progress(seen(cluster, []))
     assert [one["role"] for one in cluster.rows] == ["voter"] * 3
     assert len(messages) == 4
 
 
 def test_a_refused_change_is_retried_and_reported_if_it_keeps_failing(tmp_path: Path) -> None:
     cluster, messages = FakeMembers(row(0, "node0", 100)), list[str]()
-    growth = growth_in(tmp_path, cluster, messages.append)
+    expansion = expansion_in(tmp_path, cluster, messages.append)
     for _ in range(25):
         view = seen(cluster, [1])
         cluster.failure = Unavailable("the leader has no time")
-        growth.step(view)
+        expansion.step(view)
     assert messages == ["node1 cannot join the cluster yet: the leader has no time"]
-    growth.step(seen(cluster, [1]))
+    expansion.step(seen(cluster, [1]))
     assert [change["id"] for change in cluster.admin_requests] == [1]
 
 
 def test_a_refused_node_does_not_block_the_others(tmp_path: Path) -> None:
     """Planted bug: the first node, whose address belongs to another member, is retried forever and blocks the rest."""
     cluster = FakeMembers(row(0, "node0", 100))
-    growth = growth_in(tmp_path, cluster)
+    expansion = expansion_in(tmp_path, cluster)
     current_view = seen(cluster, [1, 2])
     cluster.failure = ChangeRefused("that address is taken")
-    growth.step(current_view)
-    growth.step(current_view)
+    expansion.step(current_view)
+    expansion.step(current_view)
     assert [change["id"] for change in cluster.admin_requests] == [2]
 
 
 def test_a_node_added_before_a_stop_is_promoted_after_the_restart(tmp_path: Path) -> None:
     """Planted bug: a restarted launcher forgets which nodes it has added, so they are never promoted."""
     cluster = FakeMembers(row(0, "node0", 100))
-    growth_in(tmp_path, cluster).step(seen(cluster, [1]))
+    expansion_in(tmp_path, cluster).step(seen(cluster, [1]))
     cluster.rows[1] |= {"caught_up": True, "incarnation": "00ff"}
-    growth = growth_in(tmp_path, cluster)
+    expansion = expansion_in(tmp_path, cluster)
     for _ in range(2):
-        assert growth.is_in_progress(seen(cluster, []))
-        growth.step(seen(cluster, []))
+        assert expansion.is_in_progress(seen(cluster, []))
+        expansion.step(seen(cluster, []))
     assert cluster.admin_requests[1:] == [{"change": "promote", "id": 1}]
-    assert not growth_in(tmp_path, cluster).is_in_progress(seen(cluster, []))
+    assert not expansion_in(tmp_path, cluster).is_in_progress(seen(cluster, []))
 
 
 def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,6 +160,6 @@ def test_add_names_a_token_that_is_invalid_or_too_weak(tmp_path: Path, monkeypat
 def test_an_existing_learner_is_not_promoted(tmp_path: Path) -> None:
     """An operator may have made it a learner on purpose."""
     cluster = FakeMembers(row(0, "node0", 100), row(1, "node1", 101, role="learner"))
-    growth = growth_in(tmp_path, cluster)
-    growth.step(seen(cluster, []))
+    expansion = expansion_in(tmp_path, cluster)
+    expansion.step(seen(cluster, []))
     assert cluster.admin_requests == []
