@@ -120,7 +120,7 @@ def test_a_diff_lists_the_changed_keys(client: Any) -> None:
     assert found[:2] == expected[:2]
     assert found[2]._replace(before=expected[2].before) == expected[2]
     assert [one.key for one in client.diff("r/", from_revision=start_revision, to_revision=changed)] == ["r/a", "r/d"]
-    client.put("r/a", b"3", ttl_s=60)
+    client.put("r/a", b"3", ttl_s=86_400)
     assert client.diff(start="r/a", end="r/b", from_revision=start_revision)[0].bound
 
 
@@ -178,7 +178,7 @@ def test_a_revert_makes_no_key_permanent_and_guesses_nothing(address: str, monke
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as client:
         start_revision = client.put("r/a", b"1")
-        client.put("r/a", b"2", ttl_s=60)
+        client.put("r/a", b"2", ttl_s=86_400)
         assert "remove its TTL or lease" in run("revert", "r/", "--to", str(start_revision), "--yes").stderr
         for _ in range(HISTORY_REVISIONS):
             client.put("other", b"1")

@@ -216,7 +216,7 @@ def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: Loc
 
         def owner(number: int) -> None:
             vault = Vault(addresses(cluster, number))
-            lock = Lock(vault, "counter", f"owner{number}", ttl_ms=10_000)
+            lock = Lock(vault, "counter", f"owner{number}", ttl_ms=100_000)
             for _ in until(over, 3):
                 tokens.append(lock.acquire(within_s=PATIENCE_S))
                 value = vault.get("counted")

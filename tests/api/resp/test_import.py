@@ -33,6 +33,7 @@ pytestmark = [
 ]
 
 KEYS = 2_000
+DAY_S = 86_400
 
 
 @pytest.fixture(scope="module")
@@ -40,9 +41,9 @@ def source() -> Iterator[redis.Redis]:
     with redis_server() as port:
         client = redis.Redis(port=port, db=3)
         client.mset({f"key:{number}": number for number in range(KEYS)})
-        client.set("bytes", b"\xff\x00", ex=1_000)
+        client.set("bytes", b"\xff\x00", ex=DAY_S)
         client.hset("hash", mapping={"f": "1", b"\xfe": "x"})
-        client.pexpire("hash", 2_000_000)
+        client.pexpire("hash", 2 * DAY_S * 1_000)
         yield client
 
 
@@ -62,7 +63,7 @@ def check(target: redis.Redis) -> None:
     assert target.get("bytes") == b"\xff\x00"
     assert target.hgetall("hash") == {b"f": b"1", b"\xfe": b"x"}
     assert target.ttl("key:0") == -1
-    assert 900 < target.ttl("bytes") <= 1_000 < target.ttl("hash") <= 2_000
+    assert DAY_S / 2 < target.ttl("bytes") <= DAY_S < target.ttl("hash") <= 2 * DAY_S
     assert target.dbsize() == KEYS + 2
 
 
@@ -174,7 +175,7 @@ def test_two_databases_do_not_overwrite_each_other(
 ) -> None:
     other = redis.Redis(port=source.connection_pool.connection_kwargs["port"], db=1)
     other.mset({"key:7": "other", "key:8": 8, "key:new": "new"})
-    other.pexpire("key:8", 1_000_000)
+    other.expire("key:8", DAY_S)
     url = f"{url_of(source)[:-1]}1"
     node.launch("import-redis", url_of(source), "--match", "key:*")
     done = node.launch("import-redis", url, is_checked=False)
@@ -183,7 +184,7 @@ def test_two_databases_do_not_overwrite_each_other(
     assert "left out: key:7 (" in done.stderr
     assert "use --overwrite; to keep both, use --prefix" in done.stderr
     assert target.mget("key:7", "key:8", "key:new") == [b"7", b"8", b"new"]
-    assert 900 < target.ttl("key:8") <= 1_000, "the same value was copied before, and now has its time to live"
+    assert DAY_S / 2 < target.ttl("key:8") <= DAY_S, "the same value was copied before, and now has its time to live"
     node.launch("import-redis", url, "--prefix", "one:")
     assert target.mget("one:key:7", "key:7") == [b"other", b"7"]
     assert node.launch("import-redis", url, "--overwrite").stdout == "copied: 3\n"

@@ -41,8 +41,8 @@ def client(node: LocalCluster, request: pytest.FixtureRequest) -> redis.Redis:
 def test_ordinary_use(client: redis.Redis) -> None:
     assert client.set("a", "1", nx=True) is True
     assert client.set("a", "2", nx=True) is None
-    assert client.set("a", "2", ex=1_000, get=True) == "1"
-    assert 900 <= client.ttl("a") <= 1_000
+    assert client.set("a", "2", ex=100_000, get=True) == "1"
+    assert 90_000 <= client.ttl("a") <= 100_000
     assert client.incrbyfloat("a", 0.5) == 2.5
     assert client.mset({"b": "x", "c": "y"}) is True
     assert client.mget("a", "b", "none") == ["2.5", "x", None]

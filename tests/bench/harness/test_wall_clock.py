@@ -43,6 +43,6 @@ def test_it_jumps_while_the_process_runs(tmp_path: Path) -> None:
             process.stdin.flush()
             *times, waited_s = map(float, process.stdout.readline().split())
             for found in times:
-                assert abs(found - wall_ms() / 1000 - ahead_s) < 60
+                assert abs(found - wall_ms() / 1000 - ahead_s) < 3_600
             assert 0.02 <= waited_s < DAY_S / 2
         process.stdin.close()

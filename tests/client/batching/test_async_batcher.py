@@ -118,7 +118,7 @@ def test_a_write_has_the_same_id_in_a_batch_and_alone(address: str) -> None:
         transport = AsyncConnectionPool()
         writes: list[Operation] = [
             Put("a", b"\xff"),
-            Put("t", b"1", ttl_ms=60_000),
+            Put("t", b"1", ttl_ms=86_400_000),
             Increment("n", 5, max=9),
             Delete("gone"),
         ]
