@@ -32,7 +32,7 @@ from vaultdb import config, limits
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
 from vaultdb.kv.machine import StateMachine
-from vaultdb.runtime.supervisor_link import tune_garbage_collector
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.disk_space import DiskSpace

@@ -35,7 +35,7 @@ from vaultdb.kv.machine import StateMachine
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.validation import RawArray
 from vaultdb.runtime import logs
-from vaultdb.runtime.supervisor_link import tune_garbage_collector
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.disk_space import DiskSpace

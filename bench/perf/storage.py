@@ -24,7 +24,7 @@ from vaultdb.config import LoggingSettings, StorageSettings
 from vaultdb.kv import commands
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime import logs
-from vaultdb.runtime.supervisor_link import tune_garbage_collector
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.storage.apply.entries import decode_entry
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore

@@ -40,9 +40,10 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
 from vaultdb.runtime.disks import free_bytes
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.lease import SharedLease

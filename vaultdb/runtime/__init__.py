@@ -10,6 +10,7 @@ disks.py             file system helpers
 locations.py         expands `~` and variables in the location of an archive
 checkpoint.py        the directory format of checkpoints and backups
 verified_backups.py  the record of which backups have been verified
+garbage_collector.py tunes Python's garbage collector
 supervisor_link.py   heartbeats to the supervisor, and the memory that a node's processes share
 service.py           detects what runs a node: the launcher, systemd or a container
 command_line.py      reconstructs this program's command line, for messages

@@ -1,21 +1,29 @@
 """Structured logging to standard error, with one line for each event, as JSON or for a console.
 
 Do not log on hot paths. Logging never ends a process: a line that cannot be written is counted and dropped.
+
+structlog is imported on first use, because the script process does without it.
 """
 
 from __future__ import annotations
 
-import logging
+import json
 import os
 import sys
+import traceback
 from collections.abc import Callable
-from functools import partial
+from datetime import UTC, datetime
+from functools import partial, partialmethod
+from typing import TYPE_CHECKING, cast
 
-import structlog
+if TYPE_CHECKING:
+    import structlog
 
-from vaultdb.config import LoggingSettings
+    from vaultdb.config import LoggingSettings
 
 _STDERR = 2
+_LOST_LINES = "log lines could not be written"
+_plain_logger: _PlainLogger | None = None
 
 
 class LineSink:
@@ -48,13 +56,49 @@ class LineSink:
         return True
 
 
+class _PlainLogger:
+    """Writes the same lines as structlog does with the default settings."""
+
+    def __init__(self, fields: dict[str, object], sink: LineSink | None = None) -> None:
+        self._fields = fields
+        self._sink = sink or LineSink(_STDERR, lambda lost: self._render("warning", _LOST_LINES, {"lost": lost}))
+
+    def bind(self, **fields: object) -> _PlainLogger:
+        return _PlainLogger(self._fields | fields, self._sink)
+
+    def _log(self, level: str, event: str, exc_info: BaseException | None = None, **fields: object) -> None:
+        if exc_info is not None:
+            fields["exception"] = "".join(traceback.format_exception(exc_info)).rstrip()
+        if level != "debug":
+            self._sink.msg(self._render(level, event, fields))
+
+    def _render(self, level: str, event: str, fields: dict[str, object]) -> str:
+        timestamp = datetime.now(UTC).isoformat().replace("+00:00", "Z")
+        return json.dumps(
+            self._fields | fields | {"event": event, "level": level, "timestamp": timestamp}, default=repr
+        )
+
+    debug, info = partialmethod(_log, "debug"), partialmethod(_log, "info")
+    warning, error = partialmethod(_log, "warning"), partialmethod(_log, "error")
+
+
+def configure_plain(**bound: object) -> None:
+    """Set up logging like `configure` with the default settings, but without structlog, which takes several MB."""
+    global _plain_logger
+    _plain_logger = _PlainLogger(bound)
+
+
 def set_level(level: str) -> None:
     """Change the level of all loggers of this process."""
+    import structlog
+
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(_number_of(level)))
 
 
 def configure(settings: LoggingSettings, **bound: str | int) -> None:
     """Set up logging for this process. The fields in `bound`, such as node and process, are added to every line."""
+    import structlog
+
     renderer: structlog.typing.Processor = (
         structlog.processors.JSONRenderer()
         if settings.format == "json"
@@ -79,11 +123,13 @@ def configure(settings: LoggingSettings, **bound: str | int) -> None:
 
 
 def _number_of(level: str) -> int:
+    import logging
+
     return logging.getLevelNamesMapping()[level.upper()]
 
 
 def _render_lost_lines(processors: list[structlog.typing.Processor], lost: int) -> str:
-    event: structlog.typing.ProcessorReturnValue = {"event": "log lines could not be written", "lost": lost}
+    event: structlog.typing.ProcessorReturnValue = {"event": _LOST_LINES, "lost": lost}
     for processor in processors:
         assert isinstance(event, dict)
         event = processor(None, "warning", event)
@@ -92,12 +138,18 @@ def _render_lost_lines(processors: list[structlog.typing.Processor], lost: int) 
 
 def logger(name: str) -> structlog.typing.FilteringBoundLogger:
     """A logger whose lines carry `component=name`."""
+    if _plain_logger is not None:
+        return cast("structlog.typing.FilteringBoundLogger", _plain_logger.bind(component=name))
+    import structlog
+
     log: structlog.typing.FilteringBoundLogger = structlog.get_logger(component=name)
     return log
 
 
 def audit_logger() -> structlog.typing.FilteringBoundLogger:
     """Return the logger for the audit log, whose lines are written at every `logging.level`."""
-    wrapper = structlog.make_filtering_bound_logger(logging.INFO)
+    import structlog
+
+    wrapper = structlog.make_filtering_bound_logger(_number_of("info"))
     log: structlog.typing.FilteringBoundLogger = structlog.wrap_logger(None, wrapper_class=wrapper, component="audit")
     return log

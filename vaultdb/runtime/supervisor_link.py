@@ -8,7 +8,6 @@ before that signal is set up, and systems that lack it.
 from __future__ import annotations
 
 import ctypes
-import gc
 import mmap
 import os
 import signal
@@ -47,7 +46,6 @@ _COMMANDS_AT = 80
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
-_YOUNG_OBJECTS = 20_000
 
 
 def die_with_parent(signal_number: int = signal.SIGKILL) -> None:
@@ -146,15 +144,6 @@ class SupervisorLink:
 
     def _on_stop(self, _signal: int, _frame: FrameType | None) -> None:
         self.stopping = True
-
-
-def tune_garbage_collector() -> None:
-    """Make garbage collection rare, and exclude the objects created at startup, since requests create no cycles.
-
-    A process calls this once, after it has opened everything.
-    """
-    gc.freeze()
-    gc.set_threshold(_YOUNG_OBJECTS)
 
 
 def tune_allocator() -> None:

@@ -36,10 +36,11 @@ from vaultdb.config import NodeConfig
 from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.slices import QUOTA_NS, Scheduler, Slice
-from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.deferral import WORK_NS_MAX, ApplyDeferral
 from vaultdb.storage.apply.results import ResultSender

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
-from vaultdb.api.auth.authenticator import Authenticator
-from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rate_limits import limit_error
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.node import Node
@@ -14,6 +12,10 @@ from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.errors import Busy, Unauthorized
+
+if TYPE_CHECKING:  # The script process imports this module, and has no use for these.
+    from vaultdb.api.auth.authenticator import Authenticator
+    from vaultdb.api.auth.authorized_node import Principal
 
 NOTIFICATION_PREFIX = b"__key"
 """The prefix of the channels of keyspace notifications."""

@@ -8,14 +8,17 @@ an unknown name.
 from __future__ import annotations
 
 import hashlib
+from typing import TYPE_CHECKING
 
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand, Subcommands
 from vaultdb.api.resp.replies import NULL_ARRAY, CommandError, Reply, simple_string
-from vaultdb.api.resp.sentinel import Member
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Unavailable
+
+if TYPE_CHECKING:  # The script process imports this module, and has no use for an HTTP client.
+    from vaultdb.api.resp.sentinel import Member
 
 
 async def _find_master(session: RedisSession, arguments: Arguments) -> Member:

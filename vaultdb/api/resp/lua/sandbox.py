@@ -16,14 +16,13 @@ sandbox with Valkey 9.1, which `make tools` installs. These differences remain:
 - `string.dump` is nil, `getmetatable("")` is false, and `coroutine.running()` returns a thread even at the top level.
 - The libraries are slower, and the iteration order of tables (which Lua leaves unspecified) differs.
 - A script that fails to compile is not stored.
-- The first script on a node takes about half a second longer, because the script process has to start.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
-from importlib.resources import files
+from pathlib import Path
 from typing import Any, NoReturn
 
 from lupa import lua51
@@ -33,11 +32,7 @@ from vaultdb.api.resp.lua.conversion import format_number, from_reply, one_line,
 from vaultdb.api.resp.replies import CommandError, EncodedReply, LimitExceeded, Reply, encode
 from vaultdb.runtime.logs import logger
 
-_SOURCES = {
-    file.name.removesuffix(".lua").encode(): file.read_bytes()
-    for file in files(__package__).iterdir()
-    if file.name.endswith(".lua")
-}
+_SOURCES = {file.stem.encode(): file.read_bytes() for file in Path(__file__).parent.glob("*.lua")}
 _PRELUDE = _SOURCES.pop(b"prelude")
 _NO_MEMORY = b"not enough memory"
 _MEMORY_ERROR = f"ERR the script exceeded its memory limit ({limits.SCRIPT_MEMORY_BYTES_MAX} bytes)"

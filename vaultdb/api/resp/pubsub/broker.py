@@ -20,9 +20,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
@@ -35,6 +34,9 @@ from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.kv.pages import MARKER
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
 from vaultdb.runtime import loop_slices
+
+if TYPE_CHECKING:  # The script process imports this module, and has no use for the table of tokens.
+    from vaultdb.api.auth.authorized_node import Principal
 
 SHARD_SUFFIX = b"\x00shard\x00"
 _JOB = "pub/sub delivery"
