@@ -10,6 +10,7 @@ and everything that a shell runs start that way too. A test of the start itself 
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import contextlib
 import gc
@@ -190,7 +191,8 @@ def _import_programs() -> None:
     for name in ("vaultdb.supervisor.entry_points", "monitor.server", "requirements.environment", "tests.processes"):
         importlib.import_module(name)
     # Most nodes never get a Redis client, and a script process would cost more than the rest of their start.
-    importlib.import_module("vaultdb.api.resp.server").SCRIPTS_DELAY_S = 3_600
+    # In these nodes, the first script starts it.
+    importlib.import_module("vaultdb.api.resp.server").RedisServer.start_scripts = lambda _: asyncio.sleep(0)
     gc.freeze()
     gc.enable()
 

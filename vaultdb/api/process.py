@@ -39,9 +39,10 @@ from vaultdb.net import listen_address
 from vaultdb.net.certificates import certificates_of
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
+from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.runtime.supervisor_link import SupervisorLink, tune_allocator, tune_garbage_collector
+from vaultdb.runtime.supervisor_link import SupervisorLink, tune_allocator
 from vaultdb.wire.applied_table import AppliedTable
 
 TICK_S = 0.05
@@ -155,7 +156,7 @@ class ApiProcess:
         """
         self._loop.set_exception_handler(self._on_loop_exception)
         self._tick()
-        await self._gateway.wait_until_serving(READY_WAIT_MS)
+        await asyncio.gather(self._gateway.wait_until_serving(READY_WAIT_MS), self._redis.start_scripts())
         if self._stopping.is_set():
             return
         self._is_serving = True

@@ -21,8 +21,6 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.runtime.logs import logger
 
 _RETRY_S = 5
-SCRIPTS_DELAY_S = 3
-"""The script process starts with the first Redis connection, or this long after the node, whose start it would slow."""
 
 
 def _keep_alive_options() -> list[tuple[int, int, int]]:
@@ -55,8 +53,14 @@ class RedisServer:
         self._listen_error: str | None = None
         """The reason why the port could not be opened, or None."""
         self._retry_ns = 0
-        self._scripts_start_ns: int | None = monotonic_ns() + SCRIPTS_DELAY_S * NS_PER_S
+        self._scripts_starting: asyncio.Task[None] | None = None
         self._task: asyncio.Task[None] | None = None
+
+    async def start_scripts(self) -> None:
+        """Wait until the script process is ready or has failed to start, or until `leave` is called."""
+        if not self._connections.is_stopping:
+            self._scripts_starting = asyncio.ensure_future(self._connections.transactions.script_process.start())
+            await asyncio.wait((self._scripts_starting,))
 
     async def open(self) -> None:
         """Start accepting connections. On failure, report the reason in the log and the status; `sweep` then retries
@@ -85,10 +89,6 @@ class RedisServer:
 
     def sweep(self, now_ns: int) -> None:
         self._connections.sweep(now_ns)
-        if self._scripts_start_ns is not None and (now_ns >= self._scripts_start_ns or self._connections.accepted):
-            self._scripts_start_ns = None
-            if not self._connections.is_stopping:
-                self._connections.transactions.script_process.start()
         if self._listen_error is not None and now_ns >= self._retry_ns and not self._connections.is_stopping:
             self._retry_ns = now_ns + _RETRY_S * NS_PER_S
             self._task = asyncio.ensure_future(self.open())
@@ -97,6 +97,8 @@ class RedisServer:
         """Stop accepting connections, and close the open ones once their requests are answered. Idempotent."""
         if not self._connections.is_stopping:
             self._connections.begin_shutdown()
+            if self._scripts_starting is not None:
+                self._scripts_starting.cancel()
             if self._listen_error is None:
                 self._task = asyncio.ensure_future(self._listeners.close())
 

@@ -1,25 +1,34 @@
-"""The script process and its client, without a node."""
+"""The script process and its client."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
+from contextlib import closing
+from datetime import datetime
+from pathlib import Path
 
 import psutil
 import pytest
+from structlog.testing import capture_logs
 
-from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
-from tests.processes import PATIENCE_S
+from tests.api.resp.wire import Wire
+from tests.api.server import ApiServer
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.replies import REPLY_TOO_LARGE
-from vaultdb.api.resp.server import SCRIPTS_DELAY_S, RedisServer
 from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
+from vaultdb.api.resp.txn.scripts import process_client
 from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.config import LoggingSettings
+from vaultdb.errors import ExitCode
+from vaultdb.runtime import logs
 
 JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)
+CANNOT_START = "TRYAGAIN this node cannot start its script process:"
+HANG = f"import time; time.sleep({PATIENCE_S})"
 
 
 def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,7 +39,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
         with monkeypatch.context() as patched:
             patched.setattr(sys, "executable", "/missing/python")
             outcomes = [*await asyncio.gather(scripts.execute([JOB, JOB]), scripts.execute([JOB]))]
-        reason = "TRYAGAIN this node cannot start its script process: No such file or directory"
+        reason = f"{CANNOT_START} No such file or directory"
         assert outcomes == [[JobRefused(reason), JobRefused(reason)], [JobRefused(reason)]]
         assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
         scripts.close()
@@ -69,17 +78,61 @@ def test_a_reply_that_is_too_large_is_refused() -> None:
     assert outcome == JobRefused(REPLY_TOO_LARGE)
 
 
-@pytest.mark.parametrize(("connections", "elapsed_s"), [(1, 0), (0, SCRIPTS_DELAY_S)])
-def test_the_process_starts_before_the_first_script(connections: int, elapsed_s: int) -> None:
-    def script_processes() -> set[psutil.Process]:
-        return {child for child in psutil.Process().children() if child not in before}
+def test_a_process_that_hangs_while_starting_is_given_up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    async def run() -> None:
+        scripts = ScriptProcess("node0")
+        with monkeypatch.context() as patched, capture_logs() as lines:
+            _replace_lupa(patched, tmp_path, HANG)
+            patched.setattr(process_client, "START_TIMEOUT_S", 0.05)
+            await scripts.start()
+        assert [line["reason"] for line in lines] == [f"{CANNOT_START} it was not ready after 0.05 s"]
+        assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
+        scripts.close()
 
-    before, port = psutil.Process().children(), connections_of(LoopNode())
-    server = RedisServer(port, [], None)
-    server.sweep(0)
-    assert not script_processes()
-    port.accepted = connections
-    server.sweep(elapsed_s and monotonic_ns() + elapsed_s * NS_PER_S)
-    assert len(script_processes()) == 1
-    port.transactions.script_process.close()
-    assert not script_processes()
+    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+
+
+def test_a_runner_logs_like_the_other_processes(capfd: pytest.CaptureFixture[str]) -> None:
+    script = b"redis.log(redis.LOG_DEBUG, 'hidden') redis.log(redis.LOG_WARNING, 'shown')"
+
+    async def run() -> None:
+        scripts = ScriptProcess("node0")
+        await scripts.start()
+        await scripts.execute([JOB._replace(requests=[[SCRIPT, script, b"0"]])])
+        scripts.close()
+
+    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    logs.configure(LoggingSettings(), node="node0", process="scripts")
+    logs.logger("scripts").warning("message from a script", text="shown")
+    plain, usual = map(json.loads, capfd.readouterr().err.splitlines())
+    assert datetime.fromisoformat(plain.pop("timestamp")) <= datetime.fromisoformat(usual.pop("timestamp"))
+    assert plain == usual
+
+
+def _replace_lupa(monkeypatch: pytest.MonkeyPatch, directory: Path, source: str) -> None:
+    """Make new processes run `source` when they import lupa, as only the script process does."""
+    (directory / "lupa.py").write_text(source)
+    monkeypatch.setenv("PYTHONPATH", str(directory))
+
+
+@pytest.mark.system
+def test_a_node_waits_for_the_process_and_serves_if_it_fails(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    _replace_lupa(monkeypatch, tmp_path, "raise ImportError('Lua is broken')")
+    with closing(ApiServer()) as server:
+        before_serving = server.wait_until_up().log().partition('"serving"')[0]
+        assert "Lua is broken" in before_serving
+        assert f"{CANNOT_START} it exited unexpectedly" in before_serving
+        with closing(Wire(server.native_port)) as wire:
+            assert f"{CANNOT_START} it exited unexpectedly" in wire.ask("EVAL", "return 1", 0)
+
+
+@pytest.mark.system
+def test_a_node_can_stop_while_it_waits_for_the_process(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    _replace_lupa(monkeypatch, tmp_path, HANG)
+    with closing(ApiServer()) as server:
+        wait_until(psutil.Process(server.child.pid).children, "the script process exists")
+        (child,) = psutil.Process(server.child.pid).children()
+        assert server.stop() == ExitCode.CLEAN
+        assert not child.is_running()
+        assert "serving" not in server.log()
+        assert CANNOT_START not in server.log()

@@ -37,6 +37,7 @@ from vaultdb.kv.commands import LargeTxn, decode_txn
 from vaultdb.runtime.logs import logger
 from vaultdb.wire.codec import packer
 
+START_TIMEOUT_S = 10
 _TOO_LONG = (
     f"ERR the script was stopped: it took more than {limits.SCRIPT_CPU_MS} ms of processor time"
     " without calling a command"
@@ -46,6 +47,13 @@ _WAITING_MAX = 10_000
 _EXIT_MESSAGE_BYTES_MAX = 32
 _WAITING_RUNNERS = 2
 _PROGRAM = "vaultdb.api.resp.lua.process"
+
+
+def _report_failure(error: OSError) -> JobRefused:
+    """Log that the script process cannot be started, and return the outcome of the jobs that needed it."""
+    reason = f"TRYAGAIN this node cannot start its script process: {error.strerror or error}"
+    logger("api.scripts").error("scripts cannot run", reason=reason)
+    return JobRefused(reason)
 
 
 class _JobBatch:
@@ -77,10 +85,16 @@ class ScriptProcess:
         for position, runner in enumerate(self._runners[1:]):
             self._idle[position >= _WAITING_RUNNERS].put_nowait(runner)
 
-    def start(self) -> None:
-        """Start the process ahead of the first job, which would otherwise wait up to a second for its imports."""
-        with contextlib.suppress(OSError):  # The first job tries again, and reports the error.
-            self._fork_server.start()
+    async def start(self) -> None:
+        """Start the process, and wait until it is ready for jobs. If that fails, the reason is logged, and the next job
+        tries again.
+        """
+        try:
+            await asyncio.wait_for(self._fork_server.start(), START_TIMEOUT_S)
+        except TimeoutError:
+            _report_failure(TimeoutError(f"it was not ready after {START_TIMEOUT_S} s"))
+        except OSError as error:
+            _report_failure(error)
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         """Execute jobs and return their outcomes. A job that exceeded its limits yields JobRefused."""
@@ -146,24 +160,37 @@ class _ForkServer:
             return await self._fork(slot)
 
     async def _fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
-        self.start()
-        self._has_forked = True
-        assert self._control is not None, "internal error: the script process was not started"
         ours, theirs = socket.socketpair()
         try:
             with theirs:
-                socket.send_fds(self._control, [bytes([slot])], [theirs.fileno()])
-            received = await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX)
-            if not received:
-                raise ConnectionError("it exited unexpectedly; see the node's log for details")
+                received = await self._request(slot, [theirs.fileno()])
         except BaseException:
             ours.close()
-            self.close()
             raise
         return RunnerExit(*msgpack.unpackb(received)), ours
 
-    def start(self) -> None:
-        """Start the fork server, unless it is running. Raises OSError."""
+    async def start(self) -> None:
+        """Start the fork server, and wait until it answers. Raises OSError."""
+        async with self._forking:
+            await self._request(0, [])
+
+    async def _request(self, slot: int, descriptors: list[int]) -> bytes:
+        """Return the server's reply. If this fails or is cancelled, the server is stopped. Raises OSError."""
+        self._spawn()
+        self._has_forked |= bool(descriptors)
+        assert self._control is not None, "internal error: the script process was not started"
+        try:
+            with contextlib.suppress(ConnectionError):
+                socket.send_fds(self._control, [bytes([slot])], descriptors)
+                if received := await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX):
+                    return received
+            raise ConnectionError("it exited unexpectedly; see the node's log for details")
+        except BaseException:
+            self.close()
+            raise
+
+    def _spawn(self) -> None:
+        """Create the server's process, unless it is running. Raises OSError."""
         if self._control is not None:
             return
         control, theirs = socket.socketpair()
@@ -189,7 +216,7 @@ class _ForkServer:
             if not self._has_forked:
                 self._process.kill()  # It may still be importing.
             self._process.wait()  # it kills its runners and exits as soon as its control socket closes
-            self._process = None
+            self._process, self._has_forked = None, False
 
 
 class _RunnerSlot:
@@ -256,7 +283,7 @@ class _RunnerSlot:
             connect = partial(_RunnerConnection, self._on_outcome, self._on_end)
             _, self._connection = await asyncio.get_running_loop().create_connection(connect, sock=ours)
         except OSError as error:
-            self._fail_all(f"TRYAGAIN this node cannot start its script process: {error.strerror or error}")
+            self._fail_all(_report_failure(error))
         else:
             if runner_exit.signal and not self._is_replaced:
                 self._fail(
@@ -267,11 +294,10 @@ class _RunnerSlot:
             self._connection.transport.write(b"".join([packed for packed, *_ in self._pending]))
         self._restarting = None
 
-    def _fail_all(self, reason: str) -> None:
-        logger("api.scripts").error("scripts cannot run", reason=reason)
+    def _fail_all(self, refusal: JobRefused) -> None:
         while self._pending:
             _, batch, index = self._pending.popleft()
-            batch.set_outcome(index, JobRefused(reason))
+            batch.set_outcome(index, refusal)
 
     def _fail(self, position: int, reason: str) -> None:
         """Fail the pending job at `position`, which has crashed its runner."""
