@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from vaultdb.api.model import admin_replies
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields
-from vaultdb.config import LogLevel
 from vaultdb.kv.retention import PrefixRule
+
+if TYPE_CHECKING:  # The script process imports this module, and has no use for pydantic.
+    from vaultdb.api.model import admin_replies
+    from vaultdb.config import LogLevel
 
 # The names of operations in the Admin message to the consensus process (wire/ipc.py).
 MEMBERS = "members"

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from vaultdb.runtime.checkpoint import Manifest
+if TYPE_CHECKING:  # The script process imports this module, and has no use for backups.
+    from vaultdb.runtime.checkpoint import Manifest
 
 
 class ChunkSource(Protocol):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence, Sized
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from vaultdb import limits
 from vaultdb.api.model.admin import Administration
@@ -33,13 +33,15 @@ from vaultdb.api.model.results import (
     WriteResult,
 )
 from vaultdb.api.model.scans import OpenScan, RangePage, Row, ScanEncoder, ScanSpec
-from vaultdb.api.model.token_requests import TokenAdmin
 from vaultdb.api.model.watches import ChangesReply, OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 from vaultdb.kv.store import stored_bytes
 from vaultdb.wire import ipc
+
+if TYPE_CHECKING:  # The script process imports this module, and has no use for pydantic.
+    from vaultdb.api.model.token_requests import TokenAdmin
 
 T = TypeVar("T")
 

@@ -7,6 +7,7 @@ import json
 import sys
 from contextlib import closing
 from datetime import datetime
+from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import psutil
@@ -107,6 +108,22 @@ def test_a_runner_logs_like_the_other_processes(capfd: pytest.CaptureFixture[str
     plain, usual = map(json.loads, capfd.readouterr().err.splitlines())
     assert datetime.fromisoformat(plain.pop("timestamp")) <= datetime.fromisoformat(usual.pop("timestamp"))
     assert plain == usual
+
+
+def test_the_process_imports_little(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+    """Every node has this process. Modules that it needs only for annotations belong under TYPE_CHECKING."""
+
+    async def run() -> None:
+        with closing(ScriptProcess("node0")) as scripts:
+            assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
+
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    modules = {line.rpartition("|")[2].strip() for line in capfd.readouterr().err.splitlines()}
+    libraries = {name.partition(".")[0] for name in modules} & packages_distributions().keys()
+    assert libraries - {"vaultdb", "_distutils_hack", "typing_extensions"} == {"hiredis", "lupa", "msgpack", "msgspec"}
+    parts = ("api.gateway", "api.http", "api.resp.txn.coordinator", "api.status", "client", "config", "health")
+    assert modules.isdisjoint(["_ssl", "ctypes", *(f"vaultdb.{part}" for part in parts)])
 
 
 def _replace_lupa(monkeypatch: pytest.MonkeyPatch, directory: Path, source: str) -> None:
