@@ -265,7 +265,8 @@ class ReplicatedState:
 
     def _clear_buffers(self) -> None:
         self._data.take()
-        self._rows.take()
+        if self._rows.changes:
+            self._rows.take()
         self._not_stored.clear()
         self._unexpectedly_stored = 0
         self.changes = self._data.changes

@@ -342,11 +342,11 @@ class StorageProcess:
         for frames in self._waiter.drain(self._consensus):
             match message := _decode_message(frames, frames_expected=1):
                 case ipc.Entries() if message.instance_id == self._instance_id:
-                    is_first = not (self._received or self._applier.has_backlog)
+                    if type(message) is ipc.DeferrableEntries:
+                        self._defer(message.payloads, len(frames[0]), now_ns)
+                    else:
+                        self._deferral.interrupt(now_ns)
                     self._received.append((message, len(frames[0])))
-                    self._deferral.on_entries(message, len(frames[0]), now_ns, is_first=is_first)
-                    if self._deferral.until_ns > now_ns:
-                        self._due_ns = min(self._due_ns, self._deferral.until_ns)
                     continue
                 case ipc.Entries():
                     self._counters.entries_foreign_total += len(message.payloads)
@@ -357,6 +357,12 @@ class StorageProcess:
                 case _:
                     self._warn_unreadable("consensus")
             self._due_ns = 0
+
+    def _defer(self, payloads: list[bytes], size_bytes: int, now_ns: int) -> None:
+        is_first = not (self._received or self._applier.has_backlog)
+        self._deferral.on_entries(payloads, size_bytes, now_ns, is_first=is_first)
+        if self._deferral.until_ns > now_ns:
+            self._due_ns = min(self._due_ns, self._deferral.until_ns)
 
     def _apply_entries(self) -> bool:
         """Apply the pending entries, write them in one batch, and then answer the requests that waited for them.

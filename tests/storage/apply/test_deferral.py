@@ -148,6 +148,6 @@ def test_no_more_is_deferred_than_a_read_may_wait_for(took_ns: int, deferred: in
     deferral.on_applied(1_000, took_ns)
     due = []
     for number in range(deferred + 1):
-        deferral.on_entries(ipc.DeferrableEntries(1, number, [b""]), 1_000, now_ns=1, is_first=number == 0)
+        deferral.on_entries([b""], 1_000, now_ns=1, is_first=number == 0)
         due.append(deferral.until_ns <= 1)
     assert due == [False] * deferred + [True]

@@ -19,7 +19,6 @@ from vaultdb.kv.turns import may_bring_news
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.apply.entries import is_in_use
 from vaultdb.storage.db.cache import ValueCache
-from vaultdb.wire import ipc
 
 DELAY_NS: Final = 80 * NS_PER_MS
 """The longest deferral. Consensus has already delayed the entries by up to 20 ms."""
@@ -41,13 +40,12 @@ class ApplyDeferral:
         self._paused_until_ns = 0
         self._bytes = self._bytes_max = 0
 
-    def on_entries(self, message: ipc.Entries, size_bytes: int, now_ns: int, *, is_first: bool) -> None:
-        """Begin, continue or end a deferral. `is_first` says that no other entries are waiting to be applied."""
-        if type(message) is not ipc.DeferrableEntries:
-            self.interrupt(now_ns)
-            return
+    def on_entries(self, payloads: list[bytes], size_bytes: int, now_ns: int, *, is_first: bool) -> None:
+        """Begin, continue or end a deferral, because deferrable entries have arrived. `is_first` says that no others
+        are waiting to be applied.
+        """
         self._bytes = size_bytes if is_first else self._bytes + size_bytes
-        if self._bytes > self._bytes_max or now_ns < self._paused_until_ns or any(map(_is_urgent, message.payloads)):
+        if self._bytes > self._bytes_max or now_ns < self._paused_until_ns or any(map(_is_urgent, payloads)):
             self.until_ns = 0
         elif is_first:
             self.until_ns = now_ns + DELAY_NS

@@ -411,12 +411,13 @@ class Engine:
         """
 
         # A flush may add a file before the next write. A write also stalls if it has to replace the last memtable.
+        value_of = self._db.property_int_value
         return (
-            self._property("is-write-stopped") > 0
-            or self._property("num-files-at-level0") >= tuning.LEVEL0_FILES_STOP - 1
+            bool(value_of("rocksdb.is-write-stopped"))
+            or (value_of("rocksdb.num-files-at-level0") or 0) >= tuning.LEVEL0_FILES_STOP - 1
             or (
-                self._property("num-immutable-mem-table") >= tuning.WRITE_BUFFERS_MAX - 1
-                and self._property("cur-size-active-mem-table") >= self._memtable_bytes
+                (value_of("rocksdb.num-immutable-mem-table") or 0) >= tuning.WRITE_BUFFERS_MAX - 1
+                and (value_of("rocksdb.cur-size-active-mem-table") or 0) >= self._memtable_bytes
             )
         )
 

@@ -16,6 +16,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple, Protocol
 
+from msgspec import msgpack
+
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
@@ -107,16 +109,14 @@ class EventHistory:
         """
         if revision == before and not events:
             return None
-        if not events or (events[0][EVENT_REVISION], events[-1][EVENT_REVISION], len(events)) != (
-            before + 1,
-            revision,
-            revision - before,
-        ):
+        if not events or len(events) != revision - before:
+            return self._clear(revision)
+        if events[0][EVENT_REVISION] != before + 1 or events[-1][EVENT_REVISION] != revision:
             return self._clear(revision)
         rows: dict[bytes, bytes | None] = {}
         oldest, size_bytes, count = self.extent
         parts_bytes = self._parts_bytes
-        if data_bytes <= limits.LARGE_REVISION_BYTES and len(packed := pack(events)) <= ROW_BYTES_MAX:
+        if data_bytes <= limits.LARGE_REVISION_BYTES and len(packed := msgpack.encode(events)) <= ROW_BYTES_MAX:
             key = history_key(before + 1)
             rows[key] = packed
             size_bytes += len(key) + len(packed)
