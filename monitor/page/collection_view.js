@@ -16,7 +16,7 @@ const [FIRST, LAST] = [{}, { reverse: true }];
 /** Return the summary that a value's text is, or null for a plain value. */
 export const summaryOf = (value) => (value?.startsWith(MARKER) ? parseObject(value) : null);
 
-/** Return {type, length} if a value is a small hash, which is stored as a JSON object of strings, and otherwise null. */
+/** Return {type, length} if a value has the form of a small hash, which is a JSON object of strings, and otherwise null. */
 export function smallHashOf(value) {
   const values = Object.values(parseObject(value) ?? {});
   return values.length && values.every((one) => typeof one === "string") ? { type: "hash", length: values.length } : null;

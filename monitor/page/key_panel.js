@@ -5,18 +5,19 @@ import { CollectionView, smallHashOf, summaryOf, typeName } from "./collection_v
 import { h, text } from "./dom.js";
 import { bytes as size, duration, integer } from "./format.js";
 import { KeyHistory } from "./key_history.js";
-import { ask, fault, momentOf, read } from "./key_requests.js";
+import { ask, fault, momentOf, read, readJson } from "./key_requests.js";
 import { plain, textOf, valueOf } from "./plain_text.js";
 import { show } from "./table.js";
 import { ValueView } from "./value_view.js";
 
+const KEY_BYTES_MAX = 4096;
 const button = (name, kind = "") => h("button", { type: "button", class: `tool ${kind}` }, name);
 
 export class KeyPanel {
   #place;
   #row;
   #onChange;
-  #now = null; // the value being shown: {bytes, revision, endsMs, lease, mayWrite}
+  #now = null; // the value being shown: {bytes, revision, isHash, endsMs, lease, mayWrite}
   #asked = 0;
   #isForbidden = false;
   #history;
@@ -104,13 +105,14 @@ export class KeyPanel {
       const answer = await read("/api/key", { key, ...momentOf(at) });
       const [ttl, lease, allowed] = ["vaultdb-ttl-ms", "vaultdb-lease", "allow"].map((name) => answer.headers.get(name));
       const isCurrent = !at && answer.headers.get("vaultdb-consistency") !== "stale";
-      now = {
+      const found = {
         bytes: new Uint8Array(await answer.arrayBuffer()),
         revision: Number(answer.headers.get("etag").replaceAll('"', "")),
         endsMs: isCurrent ? ttl && Date.now() + Number(ttl) : undefined,
         lease,
         mayWrite: isCurrent && allowed?.includes("PUT"),
       };
+      now = { ...found, isHash: found.revision === this.#now?.revision ? this.#now.isHash : await this.#isHash(found) };
     } catch (refusal) {
       problem = fault(refusal);
       this.#isForbidden = refusal.status === 403;
@@ -118,6 +120,21 @@ export class KeyPanel {
     if (asked !== this.#asked || isUnwanted()) return;
     show(this.#readFault, problem);
     this.#show(now);
+  }
+
+  /** Ask the node whether a value is a small hash. A Redis string may have the same form. */
+  async #isHash({ bytes, revision }) {
+    if (!smallHashOf(textOf(bytes))) return false;
+    const { key, at } = this.#place;
+    // The end of a range cannot be longer than a key, but a key of the maximum length is the prefix of no other.
+    const range = new TextEncoder().encode(key).length < KEY_BYTES_MAX ? { start: key, end: `${key}\0` } : { prefix: key };
+    try {
+      const { keys } = await readJson("/api/keys", { ...range, type: "string", keys_only: true, ...momentOf(at, "at_revision") });
+      return keys[0]?.revision !== revision;
+    } catch (refusal) {
+      if (refusal.status === 400) return true; // a node before release 0.6.0 has neither this search nor such strings
+      throw refusal;
+    }
   }
 
   #show(now) {
@@ -129,7 +146,7 @@ export class KeyPanel {
       return;
     }
     const words = textOf(now.bytes);
-    const summary = summaryOf(words) ?? smallHashOf(words);
+    const summary = summaryOf(words) ?? (now.isHash ? smallHashOf(words) : null);
     const hasTable = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
     const hasElements = hasTable && "bytes" in summary; // a small hash is also an ordinary value
     this.#remove.hidden = !now.mayWrite;

@@ -43,8 +43,8 @@ class Cluster:
     def count(self, _prefix: str) -> int | None:
         return self.total
 
-    def scan_with_parts(self, prefix, **_options):
-        return self.scan(prefix, {})
+    def scan_with_parts(self, prefix, at, **_options):
+        return self.scan(prefix, at)
 
     def scan(self, _prefix: str, _at: object) -> tuple[int, Iterator[tuple[str, bytes]]]:
         def rows() -> Iterator[tuple[str, bytes]]:

@@ -149,6 +149,8 @@ class Model:
         """All revisions, by number."""
         self.erased: set[tuple[str, int]] = set()
         """The key and revision of each value that was purged."""
+        self.strings: set[tuple[str, int]] = set()
+        """The key and revision of each value that was written as a Redis string."""
         self.purges: list[tuple[str, int]] = []
         self._changed: dict[str, list[int]] = {name: [] for name in _NAMES}
         self._history_revisions = history_revisions
@@ -169,6 +171,8 @@ class Model:
             self.log.append(Revision(self.now_ms, draft.changes, cause))
             for key in draft.changes:
                 self._changed[key].append(self.revision)
+                if key in self.keys and self.keys[key].is_string:
+                    self.strings.add((key, self.revision))
 
     def delete(self, keys: Iterable[str], cause: str | None = None) -> int:
         draft = self.draft()

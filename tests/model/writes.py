@@ -632,6 +632,7 @@ def revert(world: World) -> None:
     else:
         expect(False, is_bound or has_summary(differing))
         world.expect_not_erased(differing)
-        for key, value, _ in differing:
-            _ = draft.delete(key) if value is None else draft.put(key, Item(value))
+        for key, value, revision in differing:
+            is_string = (key, revision) in model.strings
+            _ = draft.delete(key) if value is None else draft.put(key, Item(value, is_string=is_string))
         model.commit(draft)

@@ -167,6 +167,20 @@ def test_folders_patterns_types_and_small_hashes(console: Console, watched_page:
     assert watched_page.errors == []
 
 
+def test_a_string_is_not_shown_as_a_hash(console: Console, watched_page: WatchedPage) -> None:
+    console.write(14, ("SET", "k", '{"plan":"gold"}'), ("SET", "k2", '{"plan":"gold"}'))
+    console.open(watched_page, 14, "&key=__redis_db14__/k")
+    watched_page.wait_for_text(".key-value", '"plan": "gold"')
+    assert not any(watched_page.page.locator(one).is_visible() for one in ("[data-fact=Type]", ".key-stored"))
+    revision = watched_page.text("[data-fact=Revision]").replace(",", "")
+    console.write(14, ("HSET", "k", "plan", "silver"))
+    watched_page.wait_for_text("[data-fact=Type]", "hash")
+    console.open(watched_page, 14, f"&key=__redis_db14__/k&at={revision}")
+    watched_page.wait_for_text(".key-value", '"plan": "gold"')
+    assert not watched_page.page.locator("[data-fact=Type]").is_visible()
+    assert watched_page.errors == []
+
+
 def test_a_search_shows_its_progress_and_can_be_stopped(console: Console, watched_page: WatchedPage) -> None:
     """The test holds back each further page. The last one fails, as if its cursor had expired during the pause."""
     page = watched_page.page

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from datetime import datetime
 from types import MappingProxyType
@@ -154,6 +154,8 @@ class RevertPreview(Generic[V]):
     and never expire.
     """
     _stored: Sequence[Difference[bytes]] = field(repr=False)
+    _strings: Set[str] = field(default=frozenset(), repr=False)
+    """The keys whose earlier values were Redis strings that look like hashes."""
 
     def steps(self) -> list[RevertPreview[V]]:
         """Split the preview into parts that `revert` can make in one atomic write each, in key order. There is only one
@@ -176,6 +178,7 @@ class RevertPreview(Generic[V]):
                 self.differences[part],
                 [one.key for one in self._stored[part] if one.key in had_ttl],
                 self._stored[part],
+                self._strings,
             )
             for part in parts
         ]

@@ -20,6 +20,7 @@ from vaultdb.errors import shown
 from vaultdb.files import directory, disk_space, jsonlines
 from vaultdb.files.csv_writer import CsvWriter
 from vaultdb.files.records import ExportedPart, UnreadableFile
+from vaultdb.kv import parts
 from vaultdb.runtime import disks
 
 Rows = Iterable[tuple[str, bytes]]
@@ -111,15 +112,39 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
         raise UnreadableFile("the file already exists; use --force to replace it")
 
 
-def plain_values(rows: Rows) -> Iterator[tuple[str, bytes]]:
-    """Yield the rows. Raise UnreadableFile for a collection, because its value is only a summary."""
+def without_summaries(rows: Rows) -> Iterator[tuple[str, bytes]]:
+    """Yield the rows. Raise UnreadableFile for a collection that has only its summary in place of its parts."""
     for key, value in rows:
         if value.startswith(limits.COLLECTION_MARKER):
-            raise UnreadableFile(
-                f"the key {shown(key)} is a Redis collection, whose elements can be exported only as JSON Lines,"
-                " without --at or --archive; otherwise, choose a prefix that excludes it"
-            )
+            raise _collection_refusal(key)
         yield key, value
+
+
+class PlainValues:
+    """Replaces the parts of marked strings with their values, for the formats that cannot hold a type. Iterating raises
+    UnreadableFile for a collection.
+    """
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows = rows
+        self.marks_dropped = 0
+
+    def __iter__(self) -> Iterator[tuple[str, bytes]]:
+        for key, value in self._rows:
+            if not isinstance(value, ExportedPart):
+                yield key, value
+            elif (part := parts.parse(value)).is_marked:
+                self.marks_dropped += 1
+                yield key, part.sections[parts.ELEMENTS][0]
+            else:
+                raise _collection_refusal(key)
+
+
+def _collection_refusal(key: str) -> UnreadableFile:
+    return UnreadableFile(
+        f"the key {shown(key)} is a Redis collection, whose elements can be exported only as JSON Lines, without --at"
+        " or --archive; otherwise, choose a prefix that excludes it"
+    )
 
 
 def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:

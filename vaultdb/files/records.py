@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Rejected, shown
+from vaultdb.kv.parts import marked_string
 
 Location = int | str
 """Where a record was read from: a line number, or the path of a file in a directory."""
@@ -30,6 +32,17 @@ class ExportedPart(bytes):
     """A part of a key as a JSON object, which takes the place of its value in an export."""
 
     more = False
+
+    @classmethod
+    def of(cls, fields: dict[str, Any]) -> ExportedPart:
+        part = cls(json.dumps(fields, ensure_ascii=False).encode())
+        part.more = fields["more"]
+        return part
+
+    @classmethod
+    def of_string(cls, value: bytes) -> ExportedPart:
+        """Return the part of a marked string (kv/hashes.py)."""
+        return cls.of(json.loads(marked_string(value).packed()))
 
 
 class RecordError(NamedTuple):

@@ -122,14 +122,18 @@ class TransferStore:
         path = f"/keys?{urlencode({'prefix': prefix, **at})}"
         return self._with_retries(lambda: self._start_scan(path), Busy)
 
-    def scan_with_parts(self, prefix: str, *, ttls: bool) -> tuple[int, Iterator[tuple[str, bytes]]]:
-        """Like `scan`, but collections, and with `ttls` all keys that expire, have ExportedParts instead of a value."""
+    def scan_with_parts(
+        self, prefix: str, at: Mapping[str, str | int] = MappingProxyType({}), *, ttls: bool
+    ) -> tuple[int, Iterator[tuple[str, bytes]]]:
+        """Like `scan`, but collections, marked strings, and with `ttls` all keys that expire, have ExportedParts
+        instead of a value. At an earlier revision, only marked strings have.
+        """
         try:
-            return self.scan(prefix, {"elements": "true", "ttls": str(ttls).lower()})
+            return self.scan(prefix, {**at, "elements": "true", "ttls": str(ttls).lower()})
         except BadRequest:
             if ttls:
                 raise
-            return self.scan(prefix)  # A node of an earlier release has neither the parameter nor collections.
+            return self.scan(prefix, at)  # A node of an earlier release refuses the parameter, and has no such parts.
 
     def _start_scan(self, path: str) -> tuple[int, Iterator[tuple[str, bytes]]]:
         failure: VaultError | None = None
@@ -162,10 +166,9 @@ class TransferStore:
             if "key" in row or "key_base64" in row:
                 key = row.get("key") or base64.b64decode(row["key_base64"]).decode(errors="surrogateescape")
                 if TYPE_FIELD in row:
+                    key_with_parts = key
                     fields = {name: one for name, one in row.items() if name not in ("key", "key_base64")}
-                    part = ExportedPart(json.dumps(fields, ensure_ascii=False).encode())
-                    part.more, key_with_parts = row["more"], key
-                    yield key, part
+                    yield key, ExportedPart.of(fields)
                 elif key != key_with_parts:
                     value = row.get("value")
                     yield key, base64.b64decode(row["value_base64"]) if value is None else value.encode()

@@ -52,6 +52,11 @@ class Part(NamedTuple):
         return json.encode(head | ttl | body)
 
 
+def marked_string(value: bytes) -> Part:
+    """Return the only part of a marked string that has no ttl."""
+    return Part("string", 0, False, {ELEMENTS: [value]}, is_marked=True)
+
+
 def temporary_keys(key: bytes) -> list[bytes]:
     """Return the keys that hold the parts imported so far, and the number of the next. They extend the key, so that the
     same rights apply.

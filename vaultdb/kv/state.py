@@ -7,6 +7,8 @@ from itertools import repeat
 
 from vaultdb.kv import rows
 from vaultdb.kv.store import (
+    PLAIN_FIELDS,
+    STRING_MARK,
     UNBOUND,
     VALUE_FIELD,
     AppliedPosition,
@@ -16,6 +18,7 @@ from vaultdb.kv.store import (
     Store,
     Versioned,
     binding_of,
+    root_or_mark,
 )
 from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.limits import TAPE_NUMBER_DIGITS
@@ -185,6 +188,7 @@ class ReplicatedState:
         self.changes.update(changes)
         flat: list[bytes | None] = []
         bound: list[int] = []
+        marked: list[int] = []
         removed = 0
         for key, versioned in changes.items():
             flat.append(key)
@@ -192,11 +196,16 @@ class ReplicatedState:
                 flat.append(None)
                 removed += 1
             else:
-                if len(versioned) > 2 and versioned[2:4] != UNBOUND:
-                    bound.append(len(flat) // 2)
+                if len(versioned) > PLAIN_FIELDS:
+                    if versioned[2:4] != UNBOUND:
+                        bound.append(len(flat) // 2)
+                    if root_or_mark(versioned) == STRING_MARK:
+                        marked.append(len(flat) // 2)
                 flat.append(versioned[VALUE_FIELD])
         if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self.events.append((self.revision, self.clock_ms, flat, cause))
+        elif marked:
+            self.events.append((self.revision, self.clock_ms, flat, None, bound, marked))
         elif bound and self.in_use.commands >= COMMANDS_WITH_BOUND_EVENTS:
             self.events.append((self.revision, self.clock_ms, flat, None, bound))
         else:

@@ -91,20 +91,26 @@ Event = tuple[Any, ...]
 
 `changes` is [key, value, key, ...], with each key once, and None as the value of a removed key. The author is recorded
 only if it is known, and only since version 4 of the commands. Since version 5, a revision that writes values with a TTL
-or lease has a fifth field, with the number of each such key in `changes`; its author may then be None. Like Versioned,
-it is a plain tuple for speed.
+or lease has a fifth field, with the number of each such key in `changes`; its author may then be None. A revision that
+writes marked strings (hashes.py) lists their numbers in a sixth field. Like Versioned, it is a plain tuple for speed.
 """
 EVENT_REVISION: Final = 0
 EVENT_CLOCK_MS: Final = 1
 EVENT_CHANGES: Final = 2
 EVENT_AUTHOR: Final = 3
 EVENT_BOUND: Final = 4
+EVENT_MARKED: Final = 5
 """The positions of the fields in an Event."""
 
 
 def bound_keys(event: Sequence[Any]) -> set[bytes]:
     """Return the keys that an event has written with a TTL or lease."""
-    return {event[EVENT_CHANGES][2 * number] for numbers in event[EVENT_BOUND:] for number in numbers}
+    return {event[EVENT_CHANGES][2 * number] for numbers in event[EVENT_BOUND:EVENT_MARKED] for number in numbers}
+
+
+def marked_keys(event: Sequence[Any]) -> set[bytes]:
+    """Return the keys that an event has written as marked strings."""
+    return {event[EVENT_CHANGES][2 * number] for numbers in event[EVENT_MARKED:] for number in numbers}
 
 
 def split_changes(flat: list[Any], part_bytes: int) -> Iterator[list[Any]]:

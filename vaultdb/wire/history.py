@@ -7,7 +7,8 @@ DIFFERENCES, the keys that changed between `revision` and `until`
 VERSIONS, the latest changes of the one key in the range, up to `revision`
     [revision, clock_ms, value | nil, time_ms, author | nil], newest first. A time is 0 if it is unknown.
 KEYS, the keys that existed at `revision`
-    [key, value, revision]. A page may have few rows or none, and still a next key.
+    [key, value, revision], followed by true for a marked string. A page may have few rows or none, and still a next
+    key.
 CHANGE_LIST, the stored changes after `revision` and up to `until`
     [revision, clock_ms, [key, value | nil, ...], author | nil, time_ms], oldest first, with the keys in order. The page
     ends with the revision that reaches `rows_max` changes, or earlier, and may be empty. There are rows below `oldest`
@@ -27,7 +28,8 @@ StoredValue = list[Any]
 """A key's [value, revision], as a history query returns it.
 
 If this is the key's current value and it expires, its deadline and lease id follow. In a reply to DIFFERENCES, the
-older of the two values instead has True as a third element if it had a deadline or lease.
+older of the two values instead has True as a third element if it had a deadline or lease. A marked string
+(kv/hashes.py) always has five elements, like a Versioned.
 """
 KeyState = StoredValue | int | None
 """The state of a key at some revision.

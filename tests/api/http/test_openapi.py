@@ -97,8 +97,8 @@ def test_every_field_that_the_server_parses_is_described() -> None:
     """Catches: a field is added to a model, but to none of its variants."""
     for model in (transactions.Comparison, transactions.Operation):
         assert fields_of(MODELS[model.__name__]) == {*model.__annotations__}
-    # A batch parses "last" only to give a clear error.
-    assert fields_of(MODELS["BatchOperation"]) == {*batches.BatchOperation.__annotations__} - {"last"}
+    # A batch parses "last" and "put_string" only to give a clear error.
+    assert fields_of(MODELS["BatchOperation"]) == {*batches.BatchOperation.__annotations__} - {"last", "put_string"}
 
 
 def test_every_field_that_an_error_can_have_is_described() -> None:

@@ -89,6 +89,7 @@ def test_there_are_no_marks_before_the_upgrade(run, version):
         for lines in (f"SET k {JSON} EX 99", f"MULTI; SET k {JSON}; EXEC", f"DEL k; APPEND k {JSON}"):
             assert (await ask(client, f"{lines}; GET k; TYPE k"))[-2:] == [VALUE, b"hash"]
         assert await ask(client, f"SET k {JSON} EX 99; TTL k; VAULT.IDEMPOTENT once SET k {JSON}") == [b"OK", 99, b"OK"]
+        assert (await ask(client, f"VAULT.TXN IF MISSING k THEN GET k ELSE PUTSTRING k {JSON}; TTL k"))[-1] == -1
 
     run(scenario, node_in(version))
     marked = [commands.TXN, [], [[commands.STORE, b"k", VALUE, STRING_MARK, 0, 0, 0]], []]

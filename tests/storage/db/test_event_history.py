@@ -17,7 +17,7 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
-from vaultdb.kv.store import bound_keys
+from vaultdb.kv.store import bound_keys, marked_keys
 from vaultdb.storage.db import event_history
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.event_history import ROW_BYTES_MAX
@@ -370,7 +370,7 @@ def joined(engine: Engine, revision: int) -> list[bytes]:
 @pytest.mark.usefixtures("small_parts")
 def test_a_large_revision_is_stored_and_read_in_parts(engine: Engine) -> None:
     write(engine, 2)
-    write_large(engine, "alice", [0, 57, 99])
+    write_large(engine, "alice", [0, 57, 99], [30, 57])
     write_large(engine)
     write(engine, 2)
     assert [[event[0] for event in engine.history.read(first, NO_BOUND)] for first in (1, 3, 4, 5)] == [
@@ -381,6 +381,7 @@ def test_a_large_revision_is_stored_and_read_in_parts(engine: Engine) -> None:
     assert max(map(len, stored)) < 1_200
     assert {unpack(row)[0][3] for row in stored} == {"alice"}
     assert {key for row in stored for key in bound_keys(unpack(row)[0])} == {b"000", b"057", b"099"}
+    assert {key for row in stored for key in marked_keys(unpack(row)[0])} == {b"030", b"057"}
     engine.history.erase(list(engine.iterate(HISTORY, HISTORY_END)), PurgeRequest(b"057", 6, 4))
     assert (joined(engine, 3), joined(engine, 4)) == (LARGE[:114] + LARGE[116:], LARGE)
 

@@ -1,6 +1,7 @@
 """Builds operations and commands for both front ends. A transaction or batch describes an operation by these fields:
 
     {"put": k, "value": v | "value_base64": b, "ttl_ms": n, "lease": id}    ttl_ms or lease, or neither
+    {"put_string": k, "value": v | "value_base64": b}                       only in a transaction
     {"delete": k}
     {"get": k}
     {"increment": k, "by": 1, "min": n, "max": n}                           integers, or the text of decimal numbers
@@ -28,6 +29,7 @@ _LEASE_BYTES = 8
 
 _FIELDS_BY_VERB = {
     "put": frozenset(("put", "value", "value_base64", "ttl_ms", "lease")),
+    "put_string": frozenset(("put_string", "value", "value_base64")),
     "delete": frozenset(("delete",)),
     "get": frozenset(("get",)),
     "increment": frozenset(("increment", "by", "min", "max")),
@@ -43,7 +45,8 @@ def _verb(*names: str) -> str:
     if len(verbs) != 1:
         given = f"this one has {' and '.join(verbs)}" if verbs else "this one has none"
         raise BadRequest(
-            f"an operation must have exactly one of the fields put, delete, get, increment, append or last; {given}"
+            "an operation must have exactly one of the fields put, delete, get, increment, append, last or"
+            f" put_string; {given}"
         )
     verb = verbs[0]
     for name in names:
@@ -63,6 +66,8 @@ def parse_operation(fields: dict[str, Any]) -> Op:
             raise BadRequest('"ttl_ms" and "lease" cannot be combined; specify only one of them')
         lease = parse_lease(fields["lease"]) if "lease" in fields else 0
         return commands.op_put(key, value_of(fields), ttl_ms=fields.get("ttl_ms", 0), lease=lease)
+    if verb == "put_string":
+        return commands.op_put_string(key, value_of(fields))
     if verb == "increment":
         return commands.op_increment(key, fields.get("by", 1), fields.get("min"), fields.get("max"))
     if verb == "append":

@@ -36,7 +36,7 @@ class ScanSpec(NamedTuple):
     """The maximum number of keys to return. None means PAGE_KEYS_DEFAULT for a page, and all keys for a stream."""
     cursor: str | None = None
     """The cursor that an earlier page returned, or None for a new scan. With a cursor, the scan continues after that
-    page, and all other fields except `limit` and `is_final` are ignored.
+    page, and all other fields except `limit`, `is_final` and `marked` are ignored.
     """
     keys_only: bool = False
     reverse: bool = False
@@ -53,6 +53,8 @@ class ScanSpec(NamedTuple):
     is_final: bool = False
     """Whether the scan ends once it has returned `limit` keys, so that no cursor is kept for the rest of the range."""
     expand: Expander | None = None
+    marked: set[bytes] | None = None
+    """A scan of an earlier revision adds the keys of the marked strings (kv/hashes.py) that it reads to this set."""
 
 
 class ScanState(NamedTuple):

@@ -17,6 +17,7 @@ from vaultdb.client._core import revert
 from vaultdb.client.environment import nodes_or_default
 from vaultdb.client.values import Difference, Entry, RevertPreview
 from vaultdb.errors import ConfigInvalid, Unavailable
+from vaultdb.files.records import ExportedPart
 from vaultdb.maintenance import progress
 from vaultdb.maintenance.archive.undo import ArchivedKey, archived_keys
 from vaultdb.net import hosts
@@ -33,7 +34,8 @@ def exported(
     moment: int | datetime | None, prefix: str,
 ) -> Iterator[tuple[int, Iterator[tuple[str, bytes]]]]:  # fmt: skip
     """Read the keys under `prefix` from an archive, as of the revision or time `moment`. Yield that revision and an
-    iterator of (key, value) pairs, which leaves out values that were purged later. The cluster need not be running.
+    iterator of (key, value) pairs, which leaves out values that were purged later. A marked string has its part in
+    place of the value. The cluster need not be running.
     """
 
     def rows() -> Iterator[tuple[str, bytes]]:
@@ -41,7 +43,7 @@ def exported(
             if keys.is_purged(one):
                 _warn(f"{one.key!r} was purged later, so it is left out")
             else:
-                yield one.key, one.value
+                yield one.key, ExportedPart.of_string(one.value) if one.is_marked else one.value
 
     with contextlib.ExitStack() as resources:
         store = None
@@ -78,7 +80,7 @@ def preview_revert(
     """Return the changes that would restore the keys under `prefix` to their archived state at `moment`. A key whose
     archived value was purged later is left unchanged.
     """
-    differences, had_ttl = [], []
+    differences, had_ttl, strings = [], [], set()
     with (
         exit_on_termination(),
         common.open_store(options, nodes, cacert) as (store, _),
@@ -94,7 +96,9 @@ def preview_revert(
             differences.append(Difference(now.key, before, now, now.value is not None and store.is_bound(now.key)))
             if then is not None and then.is_bound:
                 had_ttl.append(now.key)
-    return revert.checked_preview(differences, had_ttl)
+            if then is not None and then.is_marked:
+                strings.add(now.key)
+    return revert.checked_preview(differences, had_ttl, strings)
 
 
 def _differing(

@@ -44,8 +44,7 @@ def run(
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
     if is_stream and kind == "directory":
         raise click.UsageError("--format directory cannot write to a stream or a device; specify a directory.")
-    has_parts = kind == "jsonl" and moment is None and archive is None
-    if ttls and not has_parts:
+    if ttls and (kind != "jsonl" or moment is not None or archive is not None):
         raise click.UsageError("--ttls requires JSON Lines, and cannot be combined with --at or --archive.")
     report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
     with (
@@ -62,7 +61,7 @@ def run(
                 store, _ = resources.enter_context(common.open_store(options, nodes, cacert))
                 total = store.count(prefix) if moment is None else None
                 at = {} if moment is None else moment_parameter(moment, "at_revision", "at")
-                revision, found = store.scan_with_parts(prefix, ttls=ttls) if has_parts else store.scan(prefix, at)
+                revision, found = store.scan_with_parts(prefix, at, ttls=ttls)
             else:
                 from vaultdb.cli.transfer import archived  # imported late, because it loads RocksDB
 
@@ -70,8 +69,10 @@ def run(
                     archived.exported(options, nodes, cacert, archive, timeline, moment, prefix)
                 )
             advance = resources.enter_context(common.progress_bar("export", total, "keys", common.PROGRESS_ROWS_MIN))
-            found = exporter.plain_values(found)
-            rows = exporter.without_prefix(found, prefix) if strip_prefix else found
+            found = exporter.without_summaries(found)
+            plain = exporter.PlainValues(found)
+            rows: exporter.Rows = found if kind == "jsonl" else plain
+            rows = exporter.without_prefix(rows, prefix) if strip_prefix else rows
             if kind == "directory":
                 with exporter.atomic_directory(target) as partial:
                     count = exporter.write_directory(rows, partial, advance)
@@ -84,6 +85,12 @@ def run(
                         count = exporter.write_json_lines(rows, stream, advance)
     for name in writer.missing if count else ():
         click.echo(f"{file}: no value has a field {shown(name)}, so this column is empty.", err=True)
+    if plain.marks_dropped:
+        click.echo(
+            f"Warning: {file} cannot record the type of {pluralize(plain.marks_dropped, 'Redis string')} with the form"
+            " of a hash. An import makes such a value a hash. To keep the type, export as JSON Lines (--format jsonl).",
+            err=True,
+        )
     report |= {"keys": count, "revision": revision}
     message = f"{file}: {pluralize(count, 'key')}, as of revision {revision}."
     click.echo(json.dumps(report, indent=2) if as_json else message, err=is_stream)

@@ -38,6 +38,8 @@ class HistoryCalls(Generic[V]):
         self._level = calls.executor.level(calls.read_level if read is None else read_of(read))
         self.bound_before: list[str] = []
         """After `diff`, the keys in its result that had a ttl or a lease in their earlier state."""
+        self.strings_before: set[str] = set()
+        """After `diff`, the keys in its result whose earlier values were Redis strings that look like hashes."""
 
     def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
         """Return the changes of a key up to `moment`, newest first."""
@@ -137,6 +139,8 @@ class HistoryCalls(Generic[V]):
         is_kept = before is None or "oldest_revision" not in before
         if "bound" in (before or ()):
             self.bound_before.append(key)
+        if "redis_string" in (before or ()):
+            self.strings_before.add(key)
         return Difference(
             key, self._entry(key, before) if is_kept else None, self._entry(key, after), "bound" in (after or ())
         )

@@ -146,6 +146,14 @@ class Put(NamedTuple):
     """Write only if the key has this revision; 0 means only if the key does not exist."""
 
 
+class PutString(Put):
+    """A put of a value that Redis commands must not take for a hash. It is valid only in a transaction, and has no
+    options.
+    """
+
+    __slots__ = ()
+
+
 class Delete(NamedTuple):
     key: str
     if_revision: int | None = None

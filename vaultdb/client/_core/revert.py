@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from typing import Any, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.history import HistoryCalls, Moment
-from vaultdb.client._core.requests import KeyRange, Operation, key_of
+from vaultdb.client._core.requests import KeyRange, Operation, PutString, key_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.expressions import Key
@@ -28,7 +28,7 @@ def preview(calls: ClientCalls[V], prefix: str, moment: Moment) -> Steps[RevertP
         return Entry(entry.key, None if entry.value is None else decoder.decode(entry.key, entry.value), entry.revision)
 
     differences = [Difference(one.key, decoded(one.before), decoded(one.after), one.bound) for one in stored._stored]
-    return decoder.checked(RevertPreview(differences, stored.had_ttl, stored._stored))
+    return decoder.checked(RevertPreview(differences, stored.had_ttl, stored._stored, stored._strings))
 
 
 def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Moment | None) -> Steps[int | None]:
@@ -53,7 +53,8 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
             " or call revert() on each item of preview.steps()"
         )
     compare = [Key(one.key).revision == one.after.revision for one in target._stored]
-    outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
+    operations = [_undo_operation(one, one.key in target._strings) for one in target._stored]
+    outcome = yield from _with_bytes(calls).txn(compare, operations, (), once=True)
     if not outcome:
         raise PreconditionFailed(
             "a key changed while the revert was being prepared, so nothing was reverted; try again", 0
@@ -66,10 +67,12 @@ def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Ste
         raise BadRequest("an empty prefix would revert every key; specify a prefix")
     history = HistoryCalls(_with_bytes(calls))
     found = yield from history.diff(KeyRange(key_of(prefix)), moment, None)
-    return checked_preview(found, history.bound_before)
+    return checked_preview(found, history.bound_before, history.strings_before)
 
 
-def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) -> RevertPreview[bytes]:
+def checked_preview(
+    found: Sequence[Difference[bytes]], had_ttl: Sequence[str], strings: Set[str]
+) -> RevertPreview[bytes]:
     """Return the preview that undoes these differences. Raises an error with the reason if that is not possible."""
     for one in found:
         key_of(one.key)  # A key that is not UTF-8 cannot be written.
@@ -85,7 +88,7 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
                 f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix that"
                 " excludes this key"
             )
-    return RevertPreview(found, had_ttl, found)
+    return RevertPreview(found, had_ttl, found, strings)
 
 
 def _with_bytes(calls: ClientCalls[Any]) -> ClientCalls[bytes]:
@@ -95,7 +98,7 @@ def _with_bytes(calls: ClientCalls[Any]) -> ClientCalls[bytes]:
     return ClientCalls(calls.executor, BYTES, timeout_s=calls.timeout_s)
 
 
-def _undo_operation(one: Difference[bytes]) -> Operation:
+def _undo_operation(one: Difference[bytes], is_string: bool) -> Operation:
     if one.before is None or one.before.value is None:
         return Key(one.key).delete()
-    return Key(one.key).put(one.before.value)
+    return PutString(one.key, one.before.value) if is_string else Key(one.key).put(one.before.value)

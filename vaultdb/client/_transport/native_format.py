@@ -39,6 +39,7 @@ from vaultdb.client._core.requests import (
     PageRows,
     Put,
     PutMany,
+    PutString,
     RawEvent,
     ReadLevel,
     Request,
@@ -120,6 +121,8 @@ def _operation(one: Operation) -> Words:
         return (
             ("APPEND", one.key, one.value) if one.ttl_ms is None else ("APPEND", one.key, one.value, "TTL", one.ttl_ms)
         )
+    if type(one) is PutString:
+        return "PUTSTRING", one.key, one.value
     return "LAST" if type(one) is Last else "GET", one.key
 
 

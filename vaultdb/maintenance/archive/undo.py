@@ -14,6 +14,8 @@ from typing import NamedTuple, Protocol
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
+from vaultdb.kv.hashes import decode_hash
+from vaultdb.kv.store import REVISION_FIELD, STRING_MARK, Versioned, root_or_mark
 from vaultdb.maintenance.archive import replay
 from vaultdb.maintenance.archive.reader import Timeline
 from vaultdb.maintenance.archive.store import open_store
@@ -51,6 +53,8 @@ class ArchivedKey(NamedTuple):
     revision: int
     is_bound: bool
     """Whether the key had a ttl or a lease."""
+    is_marked: bool
+    """Whether the value is a Redis string that would be a hash without its mark (kv/hashes.py)."""
 
 
 class ArchivedKeys:
@@ -67,8 +71,10 @@ class ArchivedKeys:
 
     def __iter__(self) -> Iterator[ArchivedKey]:
         """Yield the keys in order, including the purged ones. Bytes that are not UTF-8 become surrogates."""
-        for key, value, revision, is_bound in _keys(self._engine, self._prefix):
-            yield ArchivedKey(key.decode(errors="surrogateescape"), value, revision, is_bound)
+        for key, found in _keys(self._engine, self._prefix):
+            value, revision = found[:2]
+            is_marked = root_or_mark(found) == STRING_MARK and decode_hash(value) is not None
+            yield ArchivedKey(key.decode(errors="surrogateescape"), value, revision, any(found[2:4]), is_marked)
 
     def is_purged(self, one: ArchivedKey) -> bool:
         """Return whether a later purge may have erased this value. A value that is still current was never erased."""
@@ -124,7 +130,7 @@ class _Purges:
         for row, _ in engine.iterate(PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):  # each key's newest comes first
             self._purged.setdefault(row[:-_REVISION_BYTES], purge_record_revision(row))
         keys = _keys(engine, prefix) if self._purged else ()
-        self._current = {key: revision for key, _, revision, _ in keys if _record_name(key) in self._purged}
+        self._current = {key: found[REVISION_FIELD] for key, found in keys if _record_name(key) in self._purged}
 
     def last_purge(self, key: str) -> tuple[int, int]:
         """Return the revisions of the key's last purge and of its current value, or (0, 0) if it was never purged."""
@@ -163,11 +169,8 @@ def _record_name(key: bytes) -> bytes:
     return purge_record_key(key, 0)[:-_REVISION_BYTES]
 
 
-def _keys(engine: Engine, prefix: str) -> Iterator[tuple[bytes, bytes, int, bool]]:
-    """Yield (key, value, revision, whether it has a ttl or lease) for each key of a client that starts with
-    `prefix`.
-    """
+def _keys(engine: Engine, prefix: str) -> Iterator[tuple[bytes, Versioned]]:
+    """Yield each key of a client that starts with `prefix`, with its stored value."""
     for row, stored in engine.iterate(*data_range(prefix.encode(), prefix.encode() + limits.KEYS_END)):
         if not (key := row[len(DATA) :]).startswith(limits.MESSAGE_PREFIX):
-            value, revision, *expiry = decode(stored)
-            yield key, value, revision, any(expiry[:2])
+            yield key, decode(stored)

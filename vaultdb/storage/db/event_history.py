@@ -22,7 +22,15 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import Event
-from vaultdb.kv.store import EVENT_AUTHOR, EVENT_BOUND, EVENT_CHANGES, EVENT_REVISION, bound_keys, split_changes
+from vaultdb.kv.store import (
+    EVENT_AUTHOR,
+    EVENT_BOUND,
+    EVENT_CHANGES,
+    EVENT_REVISION,
+    bound_keys,
+    marked_keys,
+    split_changes,
+)
 from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
     HISTORY,
@@ -260,10 +268,11 @@ def _split_rows(events: Sequence[Event]) -> list[RawRow]:
 def _pack_parts(event: Event) -> list[RawRow]:
     rows: list[RawRow] = []
     revision, clock_ms, flat = event[:EVENT_AUTHOR]
-    bound = bound_keys(event)
+    key_sets = bound_keys(event), marked_keys(event)
     for part in split_changes(flat, ROW_BYTES_MAX):
-        numbers = [number for number, key in enumerate(part[::2]) if key in bound] if bound else []
-        packed = pack([[revision, clock_ms, part, *event[EVENT_AUTHOR:EVENT_BOUND], *([numbers] if numbers else [])]])
+        bound, marked = ([at for at, key in enumerate(part[::2]) if key in keys] if keys else [] for keys in key_sets)
+        numbers = [bound, marked] if marked else [bound] if bound else []
+        packed = pack([[revision, clock_ms, part, *event[EVENT_AUTHOR:EVENT_BOUND], *numbers]])
         rows.append((history_part_key(revision, len(rows)), packed))
     return rows
 
@@ -278,7 +287,7 @@ def _pack_rows(events: Sequence[Event]) -> list[RawRow]:
 
 
 def _for_watchers(event: list[Any], purges: Sequence[PurgeRequest]) -> list[Any]:
-    """Remove the purged values and the list of bound keys from an event, and return it."""
+    """Remove the purged values and the lists of bound and marked keys from an event, and return it."""
     for purge in purges:
         if purge.affects(event):
             event[EVENT_CHANGES] = _erase_value(event[EVENT_CHANGES], purge.key)

@@ -36,7 +36,8 @@
           change        as 0x00 0x01; 0x00 0x00; the  it has one, or by author | nil and true if the value has a TTL or
                         complement of the revision,   lease. nil alone: the key's state is unknown from this revision
                         8 bytes, so newest first      until its next row. With revision 0, older rows were removed;
-                                                      with any other, values were purged
+                                                      with any other, values were purged. A marked string (command
+                                                      format 8) is [clock_ms, value, author | nil, has a TTL, true]
     0x06  time sample   a revision, 8 bytes           its log time in ms, 8 bytes. The revisions up to the next sample
                                                       are less than a second later
     0x07  index of the  the length of a rule's        nothing. With revision 0: the last revision that was removed from

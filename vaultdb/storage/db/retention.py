@@ -25,6 +25,7 @@ from vaultdb.kv.store import (
     EVENT_REVISION,
     VALUE_FIELD,
     bound_keys,
+    marked_keys,
 )
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import (
@@ -189,12 +190,12 @@ class RetentionStore:
         pack_change, index_row = self._pack, self.index.new_row
         for event in events:
             flat, author = event[EVENT_CHANGES], event[EVENT_AUTHOR:EVENT_BOUND]
-            bound = bound_keys(event) if len(event) > EVENT_BOUND else ()
+            bound, marked = (bound_keys(event), marked_keys(event)) if len(event) > EVENT_BOUND else ((), ())
             for key, value in (flat,) if len(flat) == 2 else zip(flat[::2], flat[1::2], strict=True):
                 if key.startswith(prefixes) and key < limits.KEYS_END and not key.startswith(limits.MESSAGE_PREFIX):
-                    rows[retained_key(key, event[EVENT_REVISION])] = pack_change(
-                        (event[EVENT_CLOCK_MS], value, *((*author, True) if key in bound else author))
-                    )
+                    is_bound = key in bound
+                    rest = (*author, is_bound, True) if key in marked else (*author, True) if is_bound else author
+                    rows[retained_key(key, event[EVENT_REVISION])] = pack_change((event[EVENT_CLOCK_MS], value, *rest))
                     index_rows[index_row(key, event[EVENT_REVISION])] = b""
         return index_rows
 

@@ -5,6 +5,7 @@
     range_search        reconstructs a key range from the event history
     read_ahead          searches the event history once for many pages of a range
     retained_search     answers the same queries from the retained changes, which `key_history` reads
+    states              builds the states of keys that these searches return
     change_search       lists the changes of a key range in order, from both sources
     time_search         finds the revision at a time of day
     clock_steps         decides whether a time of day is ambiguous, also for restores

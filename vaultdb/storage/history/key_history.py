@@ -18,7 +18,6 @@ from vaultdb.storage.db.iterators import DatabaseView, RawRow
 from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
     GAPS_KEY,
-    RETAINED_VALUE,
     TIME_SAMPLES,
     TIME_SAMPLES_END,
     parse_retained_key,
@@ -29,6 +28,7 @@ from vaultdb.storage.db.layout import (
     time_sample_key,
 )
 from vaultdb.storage.db.retention import UNKNOWN
+from vaultdb.storage.history.states import as_bound, stored_value
 from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.history import KeyState
 
@@ -44,6 +44,8 @@ class RetainedChange(NamedTuple):
     author: Any = None
     is_bound: bool = False
     """Whether the value was written with a TTL or lease."""
+    is_marked: bool = False
+    """Whether the value is a marked string (kv/hashes.py)."""
 
 
 class RestoreGap(NamedTuple):
@@ -103,15 +105,15 @@ class KeyHistory:
         return unknown if since is None or revision < since else self.mark_if_bound(key, self._find(key, revision))
 
     def mark_if_bound(self, key: bytes, state: KeyState) -> KeyState:
-        """Return `state`, a [value, revision] of `key`, with True appended if that value was written with a TTL or
-        lease, or later expired. A state without a value is returned unchanged.
+        """Return `state`, a [value, revision] of `key`, with True as a third item if that value was written with a
+        TTL or lease, or later expired. A state without a value is returned unchanged.
         """
         if type(state) is not list:
             return state
         row = retained_key(key, state[REVISION_FIELD])
         written = _change_in(self._view.last(row, row + b"\x00"))
         following = _change_in(self._view.last(retained_start(key), row))
-        return [*state, True] if written.is_bound or is_expiry(following.author) else state
+        return as_bound(state) if written.is_bound or is_expiry(following.author) else state
 
     def changes(self, key: bytes, until: int, rows_max: int, bytes_max: int) -> tuple[list[RetainedChange], bool]:
         """Return the changes of a retained key up to revision `until`, newest first, and whether no older ones are
@@ -226,8 +228,8 @@ def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
 
 
 def _state_in(row: bytes, packed: bytes) -> KeyState:
-    value = unpack(packed)[RETAINED_VALUE]
-    return None if value is None else [value, retained_revision(row)]
+    change = _change_in((row, packed))
+    return None if change.value is None else stored_value(change.value, change.revision, change.is_marked)
 
 
 def _change_in(row: RawRow | None) -> RetainedChange:

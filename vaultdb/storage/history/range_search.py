@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from vaultdb import limits
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, root_or_mark
 from vaultdb.storage.db.iterators import DatabaseView, key_after
 from vaultdb.storage.db.layout import DATA, data_range, decode
 from vaultdb.storage.history.search import (
@@ -15,6 +15,7 @@ from vaultdb.storage.history.search import (
     ReadCurrent,
     ReadRetained,
 )
+from vaultdb.storage.history.states import key_row, stored_value
 from vaultdb.wire.history import KeyState, SearchResult
 from vaultdb.wire.ipc import HistoryQuery
 
@@ -83,9 +84,9 @@ class RangeSearch:
             self._known.all_changed = self._low, rows[0][0] if rows else self._high
         self._examined += len(rows)
         for row, stored in rows:
-            value, revision, *_ = decode(stored)
+            value, revision, *_ = found = decode(stored)
             if revision <= self._query.revision and not row.startswith(_MESSAGES):
-                self._states[row[len(DATA) :]] = [value, revision]
+                self._states[row[len(DATA) :]] = stored_value(value, revision, root_or_mark(found) == STRING_MARK)
                 self._bytes += len(row) + len(value)
         if ended:
             return True
@@ -118,4 +119,4 @@ class RangeSearch:
             if len(self.result.rows) == self._query.rows_max or (self.result.rows and size_bytes > ANSWER_BYTES_MAX):
                 self.result.next_key = key
                 return
-            self.result.rows.append([key, *state[:2]])
+            self.result.rows.append(key_row(key, state))

@@ -11,7 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from vaultdb.kv.machine import Versioned
-from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, binding_of, bound_value
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, binding_of, bound_value, is_collection
 from vaultdb.storage.db import purge
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
@@ -190,7 +190,9 @@ class HistoryReader:
     def _read_current(self, key: bytes) -> Versioned | None:
         """Return a key's value. The history shows a collection as its summary, without the root."""
         (found,) = self._engine.read([key])
-        return None if found is None else bound_value(found[VALUE_FIELD], found[REVISION_FIELD], binding_of(found))
+        if found is None or not is_collection(found):
+            return found
+        return bound_value(found[VALUE_FIELD], found[REVISION_FIELD], binding_of(found))
 
     def _refuse(self, query: HistoryQuery, *, oldest: int = 0, is_busy: bool = False) -> None:
         """Reply without a result, because too many queries are running, or the revision is too old or too new."""

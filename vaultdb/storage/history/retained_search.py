@@ -17,6 +17,7 @@ from vaultdb.storage.history.search import (
     value_bytes,
     with_expiry,
 )
+from vaultdb.storage.history.states import key_row
 from vaultdb.wire.history import KeyState, SearchResult
 from vaultdb.wire.ipc import HistoryQuery
 
@@ -44,7 +45,7 @@ class RetainedVersionsSearch:
         changes, is_complete = retained.changes(query.start, last, query.rows_max, ANSWER_BYTES_MAX)
         rows = [
             [revision, clock_ms, value, times.recorded_ms(revision, clock_ms) if clock_ms else 0, author]
-            for revision, clock_ms, value, author, _ in changes
+            for revision, clock_ms, value, author, _, _ in changes
         ]
         before = changes[-1].revision - 1 if changes else last
         is_truncated = type(retained.state_at(query.start, before)) is int
@@ -100,10 +101,10 @@ class RetainedRangeSearch:
 
     @staticmethod
     def _key_row(key: bytes, state: KeyState) -> list[Any] | int | None:
-        """Return the result item [key, value, revision] if `state` holds a value. Otherwise return `state` unchanged:
+        """Return the row of the result if `state` holds a value. Otherwise return `state` unchanged:
         None if the key did not exist, or a revision number if the key's state is unknown before that revision.
         """
-        return [key, *state] if type(state) is list else state
+        return key_row(key, state) if type(state) is list else state
 
     def _difference(self, key: bytes, before: dict[bytes, KeyState], after: dict[bytes, KeyState]) -> list[Any] | None:
         earlier, later = before.get(key), after.get(key)

@@ -21,6 +21,7 @@ from typing import Protocol
 from vaultdb import limits
 from vaultdb.errors import IoFailed
 from vaultdb.kv.retention import prefix_ranges
+from vaultdb.kv.store import STRING_MARK, root_or_mark
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.storage.background import PAUSE_FACTOR, POLL_NS
 from vaultdb.storage.db.engine import Engine
@@ -252,8 +253,10 @@ class _BackfillJob:
         rows, ended = self._view.take(self._low, min(self._high, _KEYS_END), limits.STEP_ROWS, limits.STEP_BYTES)
         copied: dict[bytes, bytes] = {}
         for key, stored in rows:
-            value, revision, *_ = decode(stored)
-            copied[retained_key(key[len(DATA) :], revision)] = pack((0, value))
+            value, revision, *_ = found = decode(stored)
+            is_marked = root_or_mark(found) == STRING_MARK
+            change = (0, value, None, False, True) if is_marked else (0, value)
+            copied[retained_key(key[len(DATA) :], revision)] = pack(change)
         self._engine.retention.replace((), copied)
         return rows, ended
 

@@ -15,10 +15,11 @@ from typing import Any, Protocol
 from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.machine import Versioned
-from vaultdb.kv.store import EVENT_BOUND, REVISION_FIELD, VALUE_FIELD, Author, bound_keys, is_expiry
+from vaultdb.kv.store import EVENT_BOUND, REVISION_FIELD, VALUE_FIELD, Author, bound_keys, is_expiry, marked_keys
 from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import history_key, history_part_key, history_revision
+from vaultdb.storage.history.states import as_bound, stored_value
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import KeyState, SearchResult
 from vaultdb.wire.ipc import HistoryQuery
@@ -40,9 +41,9 @@ ReadRetained = Callable[[bytes, int, int], KeyState]
 """A function (key, revision, default) that returns the key's state at that revision from the changes that retention
 rules keep, or `default` if no rule covered the key then.
 """
-_Change = tuple[int, int, bytes, Any, Author | None, bool]
-"""(revision, clock_ms, key, value, author, whether it has a TTL or lease). The value is bytes, None for a deletion, or
-ERASED.
+_Change = tuple[int, int, bytes, Any, Author | None, bool, bool]
+"""(revision, clock_ms, key, value, author, whether it has a TTL or lease, whether it is a marked string). The value is
+bytes, None for a deletion, or ERASED.
 """
 
 
@@ -74,10 +75,11 @@ class _ChangeCursor:
         for _, packed in rows:
             for event in reversed(unpack(packed)) if self._common_prefix in packed else ():
                 revision, clock_ms, flat, *rest = event
-                author, bound = rest[0] if rest else None, bound_keys(event) if len(event) > EVENT_BOUND else ()
+                author = rest[0] if rest else None
+                bound, marked = (bound_keys(event), marked_keys(event)) if len(event) > EVENT_BOUND else ((), ())
                 for key, value in zip(flat[::2], flat[1::2], strict=True) if revision <= until else ():
                     if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX):
-                        changes.append((revision, clock_ms, key, value, author, key in bound))
+                        changes.append((revision, clock_ms, key, value, author, key in bound, key in marked))
         return changes, ended
 
 
@@ -227,9 +229,9 @@ class DiffSearch:
         """
         changes, ended = self._changes.take() if self._needs_more else ([], True)
         known = self._known.states
-        for revision, _, key, value, author, is_bound in changes:
+        for revision, _, key, value, author, is_bound, is_marked in changes:
             states = self._states.get(key)
-            state: KeyState = None if value is None else [value, revision]
+            state: KeyState = None if value is None else stored_value(value, revision, is_marked)
             if value is ERASED:
                 state = self._current
             if revision <= self._revision:
@@ -302,7 +304,7 @@ class DiffSearch:
     def _row(self, key: bytes) -> list[Any]:
         before, after = self._before(key), self._states[key].after
         if type(before) is list and self._states[key].was_bound:
-            before = [*before[:2], True]
+            before = as_bound(before)
         return [key, before, with_expiry(key, after, self._read_current)]
 
     def _truncate(self) -> None:
@@ -367,7 +369,7 @@ class VersionsSearch:
         list is empty if there is no such change, or if the event history contains it.
         """
         if type(first) is list and first[REVISION_FIELD] < oldest:
-            self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None, False))
+            self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None, False, False))
         self.result = SearchResult()
         self.complete_from = 0
         """The revision of the oldest listed change if the change before it was erased, or else 0."""
@@ -387,7 +389,7 @@ class VersionsSearch:
         if self._changes is None:
             return True
         changes, ended = self._changes.take()
-        for revision, clock_ms, _, value, author, _ in [*changes, *self._older] if ended else changes:
+        for revision, clock_ms, _, value, author, _, _ in [*changes, *self._older] if ended else changes:
             if value is ERASED:
                 self.complete_from = self._last_revision
                 return True  # all earlier values were erased too

@@ -5,9 +5,9 @@ from __future__ import annotations
 from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.api.gateway.scans.cursors import ScanCursor
 from vaultdb.api.model.history import HistorySpec
-from vaultdb.api.model.levels import STALE, ConsistencyLevel
+from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.scans import PAGE_KEYS_MAX, Row
+from vaultdb.api.model.scans import PAGE_KEYS_MAX, Row, ScanSpec
 from vaultdb.wire import ipc
 
 
@@ -18,21 +18,15 @@ class HistoricalScan:
     the scan fetches many rows at once and buffers them.
     """
 
-    def __init__(
-        self,
-        history: HistoryClient,
-        begin: ScanCursor,
-        level: ConsistencyLevel,
-        time_ms: int | None,
-        limit: int | None,
-    ) -> None:
+    def __init__(self, history: HistoryClient, begin: ScanCursor, spec: ScanSpec) -> None:
         self.cursor = begin
         self.more = True
         self.staleness_ms: int | None = None
         self._history = history
-        self._level = level
-        self._time_ms = time_ms
-        self._keys_max = min(limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
+        self._level = spec.level
+        self._time_ms = spec.time_ms
+        self._marked = spec.marked
+        self._keys_max = min(spec.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         self._rows: list[Row] = []
         self._next: bytes | None = begin.start
         """The first key that has not been fetched yet, or None if all have been."""
@@ -60,7 +54,9 @@ class HistoricalScan:
         self._level = STALE._replace(min_revision=revision)
         self._next = found.result.next_key
         keys_only = bool(cursor.flags & ipc.KEYS_ONLY)
-        self._rows = [(key, None if keys_only else value, written) for key, value, written in found.result.rows]
+        self._rows = [(key, None if keys_only else value, written) for key, value, written, *_ in found.result.rows]
+        if self._marked is not None:
+            self._marked.update([row[0] for row in found.result.rows if row[3:]])
 
     def close(self) -> None:
         """Do nothing: this kind of scan holds no resources in storage."""

@@ -193,12 +193,13 @@ class Scanner:
             begin = self.cursors.decode(spec.cursor)
             if begin.view:
                 return ViewScan(self.views, begin, ConsistencyLevel())
-            return HistoricalScan(self._history, begin, STALE._replace(min_revision=begin.revision), None, spec.limit)
+            level = STALE._replace(min_revision=begin.revision)
+            return HistoricalScan(self._history, begin, spec._replace(level=level, time_ms=None))
         flags = ipc.REVERSE * spec.reverse + ipc.KEYS_ONLY * spec.keys_only + ipc.WITH_PAGES * bool(spec.expand)
         begin = ScanCursor(0, 0, spec.revision, *spec.range, flags, spec.revision_at_least, spec.level.name)
         if spec.revision == ipc.NOW and spec.time_ms is None:
             return ViewScan(self.views, begin, spec.level)
-        return HistoricalScan(self._history, begin, spec.level, spec.time_ms, spec.limit)
+        return HistoricalScan(self._history, begin, spec)
 
     def _stream_slot(self) -> ConcurrencyLimit:
         """Return the context manager that limits the number of concurrent streamed scans and key counts. Raises

@@ -51,7 +51,11 @@ class ScanQuery(LevelQuery, RangeQuery):
     revision_at_least: Revision = Field(0, description="Skip keys that were last written before this revision.")
     at_revision: Revision | None = Field(None, description="Read the range as it was at this revision.")
     at: Time | None = Field(None, description="Read the range as it was at this time, such as `2026-12-20T10:32:00Z`.")
-    elements: Flag = Field(False, description="In a stream, send the parts of each collection before its row.")
+    elements: Flag = Field(
+        False,
+        description="In a stream, send the parts of each collection, and of each Redis string that looks like a hash,"
+        " before its row. At an earlier revision, only those strings have parts.",
+    )
     ttls: Flag = Field(False, description="With `elements`, also send a part for each other key that has a TTL.")
 
     def spec(self) -> ScanSpec:
@@ -63,7 +67,7 @@ class ScanQuery(LevelQuery, RangeQuery):
             others = self.model_fields_set - {"backlog", *LevelQuery.model_fields, *RangeQuery.model_fields}
             self.refuse(*others, because="cannot be combined with backlog=true")
         if self.elements:
-            self.refuse("limit", "count", "keys_only", "at_revision", "at", because="cannot be combined with elements=")
+            self.refuse("limit", "count", "keys_only", because="cannot be combined with elements=")
         elif self.ttls:
             raise BadRequest("ttls=true requires elements=true")
         if self.count:
@@ -72,6 +76,8 @@ class ScanQuery(LevelQuery, RangeQuery):
         revision, time_ms = self.moment("at_revision", "at")
         if (revision, time_ms) != (ipc.NOW, None):
             self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with at_revision= or at=")
+            if self.ttls:
+                raise BadRequest("ttls=true cannot be combined with at_revision= or at=, because TTLs have no history")
         return ScanSpec(
             self.range or Range(),
             self.level,
@@ -116,7 +122,10 @@ async def scan(
     if 0 < stream_weight >= page_weight:
         if search is not None:
             raise BadRequest(f'match= and type= work only with pages; remove the header "Accept: {ndjson.MEDIA_TYPE}"')
-        if query.elements:
+        if query.elements and (spec.revision, spec.time_ms) != (ipc.NOW, None):
+            marked: set[bytes] = set()
+            spec = spec._replace(marked=marked, expand=partial(exports.with_earlier_parts, marked))
+        elif query.elements:
             spec = spec._replace(expand=partial(exports.with_parts, await current_node.log_time_ms(), query.ttls))
         stream = await current_node.scans.stream(spec, ndjson.Encoder())
         fields = [("Cache-Control", "no-store"), *responses.text_headers(responses.state_headers(*stream.state))]

@@ -309,6 +309,7 @@ class RangeHistory(TypedDict):
 
 class KeyState(_Value, AtRevision):
     bound: NotRequired[Annotated[Literal[True], doc("The key had a TTL or a lease.")]]
+    redis_string: NotRequired[Annotated[Literal[True], doc("The value looks like a hash, but is a Redis string.")]]
 
 
 class DiscardedState(TypedDict):

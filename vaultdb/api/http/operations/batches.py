@@ -93,6 +93,8 @@ def _encoded(texts: Iterable[str], bytes_min: int, bytes_max: int) -> list[bytes
 
 def _parse_item(members: Any) -> BatchItem:
     fields = json_body.validate(BatchOperation, members)
+    if "put_string" in fields:
+        raise BadRequest('the "put_string" operation is allowed only in a transaction, not in a batch')
     if "txn" in fields:
         if len(fields) > 1:
             raise BadRequest(

@@ -10,6 +10,7 @@ from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import PageReader
 from vaultdb.api.model.scans import Row
 from vaultdb.api.resp.elements import ElementReader
+from vaultdb.kv import parts
 from vaultdb.kv.hashes import decode_hash, resembles_hash
 from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, root_of, root_or_mark
 from vaultdb.runtime import loop_slices
@@ -31,10 +32,33 @@ async def with_parts(
             yield rows[start:at]
             start, key = at, rows[at][0]
             async for part in ElementReader(reader, key, found, log_ms).export(with_ttl=with_ttl):
-                yield b"{%b,%b\n" % (json_rows.member("key", key).encode(), part[1:])
+                yield _line(key, part)
                 await loop_slices.checkpoint("scan")
     async for rest in loop_slices.steps("scan", rows[start:]):
         yield rest
+
+
+async def with_earlier_parts(
+    marked: set[bytes], rows: list[Row], _reader_of: object
+) -> AsyncIterator[list[Row] | bytes]:
+    """Like `with_parts`, for an earlier revision. Only its marked strings have parts, because neither the elements of
+    collections nor TTLs have a history. The scan adds their keys to `marked`.
+    """
+    start = 0
+    for at, (key, value, _) in enumerate(rows if marked else ()):
+        if key in marked:
+            marked.remove(key)
+            await loop_slices.checkpoint("scan")
+            if value is not None and decode_hash(value) is not None:
+                yield rows[start:at]
+                start = at
+                yield _line(key, parts.marked_string(value).packed())
+    async for rest in loop_slices.steps("scan", rows[start:]):
+        yield rest
+
+
+def _line(key: bytes, part: bytes) -> bytes:
+    return b"{%b,%b\n" % (json_rows.member("key", key).encode(), part[1:])
 
 
 def _may_have_parts(value: bytes) -> bool:

@@ -31,6 +31,7 @@ class Search:
         self._last_key: bytes | None = None
         self._json_hashes: dict[str, tuple[bytes, int]] = {}
         """The key and revision of each encoded row that is either a hash or a marked string."""
+        self._marked: set[bytes] = set()
 
     @classmethod
     def of_cursor(cls, cursor: str) -> Search | None:
@@ -49,6 +50,7 @@ class Search:
 
     def scan(self, spec: ScanSpec) -> ScanSpec:
         """Return the scan of the keys that must be examined. Raises BadRequest."""
+        spec = spec._replace(marked=self._marked)
         if spec.cursor is not None:
             return spec._replace(cursor=spec.cursor.partition(_DOT)[0])
         pattern, kind, keys_only = self._options
@@ -72,13 +74,14 @@ class Search:
         return encoded
 
     async def matching(self, node: Node, encoded: list[str], revision: int) -> list[str]:
-        """Return the encoded rows that match. A scan has no marks (kv/hashes.py), so the values that look like hashes
-        are read again. One that has changed since then counts as a hash.
+        """Return the encoded rows that match. A scan of the current state has no marks (kv/hashes.py), so the values
+        that look like hashes are read again. One that has changed since then counts as a hash.
         """
         keys, level = [key for key, _ in self._json_hashes.values()], ConsistencyLevel("session", min_revision=revision)
         parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX) if keys else []
         current = zip(keys, [one for part in parts for one in part.found], strict=False)
         marked = {(key, one[REVISION_FIELD]) for key, one in current if one and root_or_mark(one) == STRING_MARK}
+        marked.update(version for version in self._json_hashes.values() if version[0] in self._marked)
         wants_marked = self._options[1] == "string"
         wrong = {text for text, version in self._json_hashes.items() if (version in marked) != wants_marked}
         return [text for text in encoded if text and text not in wrong]

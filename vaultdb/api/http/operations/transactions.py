@@ -52,7 +52,7 @@ class Increment(TypedDict, total=False):
     max: _Amount
 
 
-@json_body.model(*KEY_OPERATIONS, *APPENDS, "last")
+@json_body.model(*KEY_OPERATIONS, *APPENDS, "last", "put_string value", "put_string value_base64")
 class Operation(Increment, total=False):
     put: Key
     delete: Key
@@ -60,6 +60,7 @@ class Operation(Increment, total=False):
     increment: Key
     append: Key
     last: Key
+    put_string: Annotated[Key, Field(description="Like `put`, but Redis commands never take the value for a hash.")]
     value: Text
     value_base64: Base64
     ttl_ms: TtlMs

@@ -20,7 +20,8 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.watches import author_of
 from vaultdb.files import change_csv
-from vaultdb.kv.store import VALUE_FIELD, split_changes
+from vaultdb.kv.parts import MARK_FIELD
+from vaultdb.kv.store import VALUE_FIELD, root_or_mark, split_changes
 from vaultdb.wire.history import KeyState
 from vaultdb.wire.ipc import HistoryReply
 
@@ -109,9 +110,10 @@ def _state_json(state: KeyState) -> str:
         return "null"
     if isinstance(state, int):
         return f'{{"oldest_revision":{state}}}'
-    value, revision, *bounds = state
-    bound = ',"bound":true' if bounds else ""
-    return f'{{{member("value", value)},"revision":{revision}{bound}}}'
+    value, revision = state[:2]
+    bound = ',"bound":true' if any(state[2:4]) else ""
+    mark = f',"{MARK_FIELD}":true' if root_or_mark(state) else ""
+    return f'{{{member("value", value)},"revision":{revision}{bound}{mark}}}'
 
 
 def _document(first: str, name: str, rows: Sequence[str], fields: dict[str, Any]) -> HttpResponse:

@@ -163,6 +163,7 @@ def _amount(name: str, text: bytes) -> commands.Amount:
 IF = b"IF"
 _OPTIONS: Mapping[bytes, Options] = {
     b"PUT": {b"TTL": integer, b"LEASE": _text, IF: revision},
+    b"PUTSTRING": {},
     b"DELETE": {IF: revision},
     b"GET": {IF: revision},
     b"INCREMENT": {b"BY": _amount, b"MIN": _amount, b"MAX": _amount, IF: revision},
@@ -171,6 +172,7 @@ _OPTIONS: Mapping[bytes, Options] = {
 }
 _PLAIN_OPERATIONS: Mapping[bytes, Callable[..., Op]] = {
     b"PUT": commands.op_put,
+    b"PUTSTRING": commands.op_put_string,
     b"DELETE": commands.op_delete,
     b"GET": commands.op_get,
     b"INCREMENT": lambda key: commands.op_increment(key, 1),
@@ -195,7 +197,7 @@ def parse_operation(words: ArgumentReader) -> ConditionalOp:
 def parse_operands(verb: bytes, words: ArgumentReader) -> ConditionalOp:
     """Parse the key, value and options of an operation whose verb has been consumed. Raises BadRequest or TooLarge."""
     key = words.take("the key")
-    has_value = verb in (b"PUT", b"APPEND")
+    has_value = verb in (b"PUT", b"APPEND", b"PUTSTRING")
     parts = [key, words.take("the value")] if has_value else [key]
     found = words.options(_OPTIONS[verb])
     if not found:

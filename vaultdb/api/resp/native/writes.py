@@ -32,6 +32,8 @@ from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import BadRequest, VaultError, shown
 from vaultdb.kv import commands
 
+_PUTS = (commands.PUT, commands.STORE)
+
 
 def _revision(result: WriteResult) -> Reply:
     return result.revision
@@ -91,7 +93,7 @@ def _txn_reply(command: commands.Txn, result: WriteResult) -> Reply:
     return [
         result.revision,
         int(result.succeeded),
-        *(result.revision if op[commands.KIND_FIELD] == commands.PUT else _op_reply(one) for op, one in executed),
+        *(result.revision if op[commands.KIND_FIELD] in _PUTS else _op_reply(one) for op, one in executed),
     ]
 
 
@@ -127,7 +129,9 @@ async def execute_batch(
 
 
 def _parse_item(words: ArgumentReader) -> BatchItem:
-    if words.peek() != b"TXN":
+    if (verb := words.peek()) != b"TXN":
+        if verb == b"PUTSTRING":
+            raise BadRequest("the PUTSTRING operation is allowed only in a transaction, not in a batch")
         return batches.batch_item(*grammar.parse_operation(words))
     words.take("an operation")
     arguments = words.take_counted("the argument count of TXN")
