@@ -41,6 +41,10 @@ REFUSED = {
     "GET": (["SET a 1", "GET ''"], "the key is empty"),
     "SET": (["PING", f"SET {'secret' * 1_000} 1"], "too large"),
     "PSUBSCRIBE": (["PSUBSCRIBE " + "[" * 999], "use a shorter one"),
+    "BITOP": (["BITOP diff k a b"], "the option DIFF"),
+    "HSCAN": (["HSCAN h 0 MATCH NOVALUES", "HSCAN h 0 COUNT 1 NOVALUES"], "use HKEYS"),
+    "XADD": (["XADD s ACKED MAXLEN 1 * f v"], "trim with MINID"),
+    "XREADGROUP": (["XREAD CLAIM 1 STREAMS s 0", "XREADGROUP GROUP g c CLAIM 1 STREAMS s >"], "use XAUTOCLAIM"),
 }
 
 
@@ -64,6 +68,8 @@ def test_an_error_gives_the_remedy(run):
         (client,) = await connect(first, 0)
         assert (await ask(client, "FCALL f 0")).endswith("'f' '0' (VaultDB has no functions; use EVAL)")
         assert "Try CLIENT HELP. (VaultDB has no client tracking" in await ask(client, "CLIENT TRACKING ON")
+        assert (await ask(client, "SET k v IFEQ w")).startswith("-ERR syntax error (VaultDB does not have the option")
+        assert await ask(client, "GETEX k IFEQ w") == "-ERR syntax error"
 
     run(scenario)
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, Options, parse_choice, parse_integer
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.commands.newer_options import refuse_newer_option
 from vaultdb.api.resp.replies import SYNTAX, CommandError, LimitExceeded, Reply
 from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer
 
@@ -159,6 +160,7 @@ def _bitpos(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 def _bitop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     name, target, sources = arguments[0].upper(), arguments[1], arguments[2:]
     if name not in _OPERATORS:
+        refuse_newer_option("bitop", name)
         raise CommandError(SYNTAX)
     if name == b"NOT" and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")

@@ -8,6 +8,7 @@ from itertools import chain
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer, parse_sample
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.commands.newer_options import refuse_newer_option
 from vaultdb.api.resp.commands.strings import add_floats, parse_float
 from vaultdb.api.resp.datatypes.access import (
     check_elements,
@@ -163,6 +164,8 @@ def _hrandfield(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """HSCAN. It returns all matching fields of a JSON hash in one reply."""
     key, cursor, *options = arguments
+    for option in options[::2]:
+        refuse_newer_option("hscan", option.upper())
     number, fields = parse_cursor(cursor), _fields(buffer, key)
     if isinstance(fields, dict):
         pattern, _, _ = scan_options(options if fields else [])

@@ -67,7 +67,9 @@ async def _flush(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
 
 
 async def _kill(_: Node, __: RedisSession, ___: Arguments) -> Reply:
-    raise CommandError("NOTBUSY No scripts in execution right now.")
+    raise CommandError(
+        "NOTBUSY No scripts in execution right now. (VaultDB cannot kill a script, but aborts it at its time limit)"
+    )
 
 
 _SCRIPT = Subcommands(

@@ -9,6 +9,7 @@ from itertools import islice
 
 from vaultdb.api.resp.arguments import Arguments, Options, check_timeout_ms, parse_integer
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.commands.newer_options import refuse_newer_option
 from vaultdb.api.resp.datatypes.access import paced_arguments
 from vaultdb.api.resp.datatypes.stream import Delivery, Group, Stream, format_id, open_group, parse_id
 from vaultdb.api.resp.replies import NULL_ARRAY, SYNTAX, Blocked, CommandError, Reply, ReplyLimit, StreamsReply
@@ -45,6 +46,8 @@ class _Request:
             elif option == b"NOACK":
                 self.needs_ack = False
             else:
+                if in_group:
+                    refuse_newer_option("xreadgroup", option)
                 raise CommandError(SYNTAX)
             if option in (b"GROUP", b"NOACK") and not in_group:
                 raise CommandError(_ONLY_IN_GROUPS.format(option.decode()))

@@ -7,6 +7,7 @@ from functools import partial
 
 from vaultdb.api.resp.arguments import Arguments, Options, parse_integer
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.commands.newer_options import refuse_newer_option
 from vaultdb.api.resp.datatypes.access import keys_to_change, paced_arguments
 from vaultdb.api.resp.datatypes.stream import ID_MAX, SEQUENCES, Stream, format_id, id_key, parse_bound, parse_id
 from vaultdb.api.resp.replies import NO_SUCH_KEY, NULL_ARRAY, OK, SYNTAX, CommandError, Reply, wrong_arity
@@ -41,6 +42,7 @@ class _TrimOptions:
                 words.popleft()
                 self.creates = False
             else:
+                refuse_newer_option("xtrim", option)
                 break
 
     def _parse_threshold(self, words: Options) -> None:

@@ -11,6 +11,7 @@ from vaultdb.api.model.results import ReadValues, WriteResult
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand, Planner
 from vaultdb.api.resp.commands.expiry import lifetime_ms
+from vaultdb.api.resp.commands.newer_options import refuse_newer_option
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, LimitExceeded, Reply, wrong_arity
 from vaultdb.api.resp.txn.buffer import (
@@ -50,6 +51,8 @@ def _parse_options(words: Arguments, allowed: tuple[bytes, ...]) -> _SetOptions:
     for word in rest:
         name = word.upper()
         if name not in allowed:
+            if b"NX" in allowed:  # GETEX has no conditions.
+                refuse_newer_option("set", name)
             raise CommandError(SYNTAX)
         if name in (b"NX", b"XX") and options.condition in (b"", name):
             options = options._replace(condition=name)
