@@ -25,7 +25,8 @@ JSON = f"'{VALUE.decode()}'"
 CALL = "return redis.call(unpack(ARGV))"
 STRING_WRITES = [
     f"SET k {JSON}", f"SET k {JSON} EX 99", f"SET k {JSON} NX GET", f"SETNX k {JSON}", f"SETEX k 99 {JSON}",
-    f"GETSET k {JSON}", f"MSET a 1 k {JSON}", f"MSETNX a 1 k {JSON}", f"APPEND k {JSON}", f"SETRANGE k 0 {JSON}",
+    f"GETSET k {JSON}", f"MSET a 1 k {JSON}", f"MSET k {JSON}",
+    f"MSETNX a 1 k {JSON}", f"APPEND k {JSON}", f"SETRANGE k 0 {JSON}",
     f"HSET k f 2; SET k {JSON}", f"HSET k f 2; EXPIRE k 99; SET k {JSON} KEEPTTL", f"RPUSH k a; SET k {JSON}",
     "HSET k f 0; SETBIT k 55 1", "HSET h f 1; BITOP OR k h", f"SET a {JSON}; RENAME a k", f"SET a {JSON}; COPY a k",
     f"SET a {JSON} EX 99; RENAME a k", f"SET k {JSON}; EXPIRE k 99", f"SET k {JSON} EX 99; PERSIST k",
@@ -75,9 +76,28 @@ def test_an_ordinary_set_stays_a_plain_put(value):
     assert lookup_command([b"SET", b"k", value]).plan([b"k", value]).command == (commands.PUT, [b"k", value])
 
 
+@pytest.mark.parametrize(("options", "expiry"), [([], ()), ([b"PX", b"9"], (9, 0))])
+def test_a_marked_set_needs_no_transaction(options, expiry):
+    plan = lookup_command([b"SET", b"k", VALUE]).plan([b"k", VALUE, *options])
+    assert plan.command == (commands.PUT, [b"k", VALUE], *expiry, STRING_MARK)
+
+
+def test_a_marked_set_replaces_a_ttl(run):
+    async def scenario(client):
+        assert await ask(client, f"SET k {JSON} EX 99; TTL k; SET k {JSON}; TTL k") == [b"OK", 99, b"OK", -1]
+
+    run(scenario)
+
+
 def test_every_form_of_a_hash_is_marked(run):
     async def scenario(client):
-        for value in (b'{ "f" : "1"\n}', b'{"f":1,"f":"1"}', b'{"f":"%b"}' % (b"x" * 5_000)):
+        for value in (
+            b'{ "f" : "1"\n}',
+            b'{"f":1,"f":"1"}',
+            b'{"f":NaN,"f":"1"}',
+            rb'{"f":"\udcff"}',
+            b'{"f":"%b"}' % (b"x" * 5_000),
+        ):
             assert await client.ask_all([("SET", "k", value), ("TYPE", "k"), ("HLEN", "k")]) == [b"OK", b"string", 1]
 
     run(scenario)
@@ -93,7 +113,12 @@ def test_there_are_no_marks_before_the_upgrade(run, version):
 
     run(scenario, node_in(version))
     marked = [commands.TXN, [], [[commands.STORE, b"k", VALUE, STRING_MARK, 0, 0, 0]], []]
-    assert [is_valid_command(marked, one) for one in (version, COMMANDS_WITH_STRING_MARKS)] == [False, True]
+    for command in (
+        marked,
+        [commands.PUT, [b"k", VALUE], STRING_MARK],
+        [commands.PUT, [b"k", VALUE], 9, 0, STRING_MARK],
+    ):
+        assert [is_valid_command(command, one) for one in (version, COMMANDS_WITH_STRING_MARKS)] == [False, True]
 
 
 def test_a_retry_through_an_earlier_release_is_recognized():

@@ -76,6 +76,10 @@ class WritePlan(NamedTuple):
             case [commands.PUT, flat, ttl_ms, lease]:
                 pairs = zip(flat[::2], flat[1::2], strict=True)
                 return [(commands.PUT, key, value, ttl_ms, lease) for key, value in pairs]
+            case [commands.PUT, [key, value], mark]:
+                return [commands.StoreOp(commands.STORE, key, value, mark, 0, 0, 0)]
+            case [commands.PUT, [key, value], ttl_ms, lease, mark]:
+                return [commands.StoreOp(commands.STORE, key, value, mark, ttl_ms, 0, lease)]
             case [commands.DELETE, keys]:
                 return [(commands.DELETE, key) for key in keys]
             case [commands.TXN, _, operations, _]:

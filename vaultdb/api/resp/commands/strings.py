@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from msgspec import DecodeError, json
 
 from vaultdb import limits
 from vaultdb.api.model.results import ReadValues, WriteResult
@@ -23,7 +25,7 @@ from vaultdb.api.resp.txn.buffer import (
     string_of,
 )
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import decode_hash, resembles_hash
+from vaultdb.kv.hashes import resembles_hash
 from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, is_collection
 from vaultdb.runtime.clock import wall_ms
 
@@ -95,13 +97,23 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
 
 
 def _needs_mark(value: bytes) -> bool:
-    """Decoding a small value is cheaper than storing it with a needless mark on every node."""
-    return resembles_hash(value) and (len(value) > _DECODED_BYTES_MAX or decode_hash(value) is not None)
+    """Return whether a value may be a hash. Decoding a small value is cheaper than storing it with a needless mark on
+    every node. Unlike `decode_hash`, this runs almost entirely in C.
+    """
+    if not resembles_hash(value):
+        return False
+    try:
+        return len(value) > _DECODED_BYTES_MAX or {*map(type, json.decode(value).values())} == {str}
+    except (DecodeError, ValueError, RecursionError):  # A hash may contain lone surrogates, which msgspec refuses.
+        return True
 
 
 def _with_marks(plan: WritePlan) -> WritePlan:
-    """Return a plan that marks the values which resemble a hash as strings."""
-    command, then = plan.command, plan.operations()
+    """Return a plan that marks the values which resemble a hash as strings. It must have at least one."""
+    command: Any = plan.command
+    if command[commands.KIND_FIELD] == commands.PUT and len(command[1]) == 2:
+        return WritePlan((*command, STRING_MARK), plan.make_reply, identity=command)
+    then = plan.operations()
     for position, operation in enumerate(then):
         match operation:
             case [commands.PUT, key, value] if resembles_hash(value):

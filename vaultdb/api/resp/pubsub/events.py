@@ -184,9 +184,9 @@ def plan_events(command: commands.Command | commands.Op) -> list[Event]:
     match command:
         case [commands.INCREMENT, key, *_]:
             return [(key, "incrby")]
-        case [commands.PUT, list() as flat, ttl_ms, _] if ttl_ms:
+        case [commands.PUT, list() as flat, ttl_ms, _, *_] if ttl_ms:
             return [(key, "expire") for key in flat[::2]]
-        case [commands.PUT, key, _, ttl_ms, _] | [commands.STORE, key, _, _, ttl_ms, _, _] if ttl_ms:
+        case [commands.PUT, bytes() as key, _, ttl_ms, _] | [commands.STORE, key, _, _, ttl_ms, _, _] if ttl_ms:
             return [(key, "expire")]
         case [commands.TXN, _, operations, _]:
             return [event for operation in operations for event in plan_events(operation)]
