@@ -1,7 +1,7 @@
 """Generates the parts of the manual that are derived from the code: `make docs`.
 
-These are the route, command and settings references, and the redirect pages for the paths that earlier releases print.
-test_pages.py fails if any of them is out of date.
+These are the references of routes, commands, settings and the Python API, and the redirect pages for the paths that
+earlier releases print. test_pages.py fails if any of them is out of date.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import get_args, get_type_hints
 
 import click
 
+from tests.documentation import python_reference
 from tests.documentation.pages import MANUAL, PROJECT, text_of
 from vaultdb.api.http.app import default_app
 from vaultdb.cli import cli
@@ -212,6 +213,7 @@ def pages() -> dict[str, str]:
         HTTP: routes(),
         "docs/operating/commands.md": commands(),
         "docs/operating/settings.md": settings(),
+        **python_reference.pages(GENERATED),
         **forwarding,
     }
 

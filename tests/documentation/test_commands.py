@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.documentation.pages import PAGES, PROJECT, Block, Command, blocks, commands, file_name
+from tests.documentation.python_reference import SIGNATURES
 from tests.documentation.workplace import Sandbox
 
 pytestmark = pytest.mark.system
@@ -147,7 +148,7 @@ def test_the_commands_of_a_page_run(page: str, sandbox: Sandbox) -> None:
 def test_no_block_is_left_out() -> None:
     for page in PAGES:
         for block in blocks(page):
-            assert block.language in ("", "sh", "json") or file_name(block) or is_elsewhere(block), (
+            assert block.language in ("", "sh", "json", SIGNATURES) or file_name(block) or is_elsewhere(block), (
                 f"{page}:{block.line}: nothing runs blocks of {block.language}."
                 " Name the test that runs this one in ELSEWHERE"
             )

@@ -20,7 +20,7 @@ import click
 import pytest
 
 from bench.__main__ import BENCHMARKS
-from tests.documentation import generate
+from tests.documentation import generate, python_reference
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
 from vaultdb.api.http.app import default_app
 from vaultdb.cli import Setting, cli
@@ -88,9 +88,9 @@ def vaultdb_lines(page: str) -> set[str]:
     return short | {PROGRAM.sub("", text) for text in code | lines(page) if PROGRAM.match(text)}
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", [page for page in PAGES if not page.startswith(python_reference.FOLDER)])
 def test_the_cli_accepts_every_documented_command_line(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each command line is parsed as usual, but not executed."""
+    """Each command line is parsed as usual, but not executed. Docstrings name commands without their arguments."""
     monkeypatch.setattr(click.Command, "invoke", lambda _self, _context: None)
     for line in vaultdb_lines(page):
         for arguments in usages(line):

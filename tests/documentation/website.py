@@ -1,53 +1,29 @@
 """Prepares the pages from which `make site` builds the website.
 
 The pages keep their paths, so the same links work in the repository and on the site. Only what can be reached from the
-README is included. A link to a public module leads to its reference, and a link to any other source file or folder
-leads to a listing, which the search ignores.
+README is included. A link to a source file or folder leads to a listing, which the search ignores.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import inspect
 import re
 import shutil
 from pathlib import Path
 from posixpath import dirname, join, normpath, relpath
-from types import ModuleType
 
 import yaml
 
 from tests.documentation.pages import PROJECT, text_of
-from vaultdb import client, errors, testing
 
 INDEX = "docs/README.md"
-MODULES = {"vaultdb/client/__init__.py": client, "vaultdb/errors.py": errors, "vaultdb/testing/__init__.py": testing}
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 """Matches the path of a relative link."""
 _IMAGES = (".png", ".svg")
 _UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
 
 
-def public_names(module: ModuleType) -> list[str]:
-    """Return the names that a module's reference describes, in the order of the page."""
-    if module is errors:
-        return [name for name, one in vars(errors).items() if inspect.isclass(one) and issubclass(one, Exception)]
-    return sorted(module.__all__, key=lambda name: (name != "Client", name.startswith("Async"), name.isupper(), name))
-
-
-def _entry(module: ModuleType, name: str) -> str:
-    """Return the directive for one name. A constructor without a docstring is internal, so it is left out."""
-    one = getattr(module, name)
-    options = {"inherited_members": False, "show_labels": False} if module is errors else {}
-    if inspect.isclass(one) and not dataclasses.is_dataclass(one) and not one.__init__.__doc__:
-        options["merge_init_into_class"] = False
-    return f"::: {module.__name__}.{name}\n    options: {options}\n"
-
-
 def _site_path(path: str) -> str:
     """Return the page or image that represents a file or folder of the project."""
-    if path in MODULES:
-        return f"reference/{MODULES[path].__name__}.md"
     return path if path.endswith((".md", *_IMAGES)) else f"source/{path}.md"
 
 
@@ -59,9 +35,6 @@ def _page(path: str, linked: list[str]) -> str:
         return relpath(_site_path(linked[-1]), dirname(_site_path(path)) or ".")
 
     source = PROJECT / path
-    if module := MODULES.get(path):
-        entries = (_entry(module, name) for name in public_names(module))
-        return "\n".join((f"# {module.__name__}\n", *entries))
     if source.suffix == ".md":
         # Python-Markdown would take the usage `[NODE] [DURATION]` for a link.
         text = re.sub(r"<code>.*?</code>", lambda found: found[0].replace("[", "&#91;"), text_of(path))
@@ -93,7 +66,6 @@ def _navigation() -> list[object]:
     for section in text_of(INDEX).split("\n## ")[1:]:
         links = re.findall(r"^- \[(.*)\]\((.*)\)$", section, re.MULTILINE)
         sections[section.partition("\n")[0]] = [{title: normpath(f"docs/{path}")} for title, path in links]
-    sections["Reference"][1:1] = [{module.__name__: _site_path(path)} for path, module in MODULES.items()]
     return [{"Overview": "README.md"}, *({title: pages} for title, pages in sections.items())]
 
 
