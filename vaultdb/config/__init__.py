@@ -1,5 +1,11 @@
 """Loads the configuration from TOML, the environment and flags into one tree of frozen dataclasses.
 
+    sections.py        the sections, with their defaults and the rules between their fields
+    alerts.py          the settings for the receivers of alerts
+    fields.py          the types of the fields, with their validators and error messages
+    configuration.py   the configuration of a whole cluster, and the view of it that one node has
+    loading.py         reads the sources, and reports all errors
+
 Later sources override earlier ones: defaults, the file, `VAULTDB_SECTION__FIELD` variables, `section.field=value`
 flags. All errors are reported together in one `ConfigInvalid`, each with its field and value. Types are strict: neither
 "20" nor true is a number. A relative `…_dir` or `…_file` is resolved against the file's directory if it is set in the

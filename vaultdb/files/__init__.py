@@ -8,5 +8,7 @@ csv_reader.py, csv_writer.py          CSV; layout.py and dialect.py detect its f
 change_csv.py                         CSV of the changes of keys, which the api and the client write
 workbook.py, jsonlines.py, directory.py   the other formats
 part_lines.py, part_writer.py         check and write the parts of collections
-redis_import.py                       copies from Redis, using the other modules named redis_*.py
+redis_import.py, redis_client.py      copy from Redis, with a small blocking client
+redis_source.py                       finds the servers to scan, and checks that a scan finds every key
+redis_collections.py                  reads a collection from Redis, a page at a time
 """

@@ -1,4 +1,27 @@
-"""The table of all Redis commands, by upper-case name. Each module here defines one family of commands."""
+"""The table of all Redis commands, by upper-case name. Each module here defines one family of commands.
+
+strings.py, bitmaps.py    string values, and strings as arrays of bits
+hashes.py                 hashes, which are JSON values or collections
+lists.py, sets.py         lists and sets
+sorted_sets.py            the members of sorted sets
+sorted_set_ranges.py      their ranges, by rank, score or member
+sorted_set_algebra.py     their unions, intersections and differences
+streams.py                adds, lists and removes the entries of streams
+stream_reads.py           XREAD and XREADGROUP
+stream_groups.py          XGROUP and XINFO
+stream_pending.py         the entries that a consumer has not acknowledged
+keys.py, expiry.py        keys of any type, and their TTLs
+keyspace.py               all keys, or those that match a pattern: SCAN, KEYS and FLUSHDB
+transactions.py           MULTI, EXEC and WATCH
+scripting.py              EVAL and SCRIPT
+pubsub.py                 PUBLISH and SUBSCRIBE
+connection.py             the caller's connection: HELLO, AUTH and SELECT
+clients.py                the node's other clients: CLIENT LIST, SLOWLOG and MONITOR
+server.py                 INFO, CONFIG and TIME
+introspection.py          COMMAND
+sentinel.py               SENTINEL
+importing.py              VAULT.IMPORT
+"""
 
 from __future__ import annotations
 
