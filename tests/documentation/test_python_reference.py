@@ -58,9 +58,7 @@ def test_only_public_constructors_are_shown() -> None:
 
 def test_every_public_class_and_method_has_a_docstring() -> None:
     described = (*CLASSES, *ERRORS, *dict(public_methods()).values())
-    assert [
-        one.__qualname__ for one in described if not one.__doc__ and one.__module__ != ClusterAdmin.__module__
-    ] == []
+    assert [one.__qualname__ for one in described if not one.__doc__] == []
 
 
 def test_every_class_in_a_signature_is_described() -> None:
