@@ -21,6 +21,7 @@ server.py                 INFO, CONFIG and TIME
 introspection.py          COMMAND
 sentinel.py               SENTINEL
 importing.py              VAULT.IMPORT
+newer_options.py          refuses the options of newer Redis versions, with the reason
 """
 
 from __future__ import annotations
