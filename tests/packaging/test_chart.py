@@ -117,6 +117,13 @@ def test_browsers_may_use_the_services_of_a_cluster_without_tokens(tmp_path: Pat
 
 
 @pytest.mark.long
+def test_nodes_can_listen_on_ipv6() -> None:
+    """In YAML, the end of `::` would turn an unquoted command into a mapping."""
+    (node,) = render(listen="::")["StatefulSet/vaultdb"]["spec"]["template"]["spec"]["containers"]
+    assert " --listen :: " in node["command"][-1]
+
+
+@pytest.mark.long
 def test_only_settings_of_the_nodes_restart_them() -> None:
     def template(**values: Any) -> Any:
         return render(**values)["StatefulSet/vaultdb"]["spec"]["template"]

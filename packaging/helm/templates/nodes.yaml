@@ -117,7 +117,7 @@ spec:
           command:
             - sh
             - -c
-            - exec vaultdb node --id "${HOSTNAME##*-}" --listen {{ .Values.listen }} --config /etc/vaultdb/production.toml
+            - 'exec vaultdb node --id "${HOSTNAME##*-}" --listen {{ .Values.listen }} --config /etc/vaultdb/production.toml'
           ports:
             - {name: http, containerPort: 11000}
             - {name: peers, containerPort: 12000}
