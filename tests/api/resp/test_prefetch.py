@@ -243,12 +243,14 @@ async def test_an_outdated_page_in_shared_memory_is_not_served(port, monkeypatch
 @with_port
 async def test_a_page_whose_shared_memory_is_reused_is_fetched_again(port, monkeypatch):
     await port.create("hash")
-    add, outcomes = share_memory(port, monkeypatch), set()
-    for step in range(12):
-        add([(b"%24d" % (50 * step + number), b"?" * 2_000) for number in range(50)])
-        assert await port.ask("HGET", "hash", MEMBERS[0]) == MEMBERS[0][:5]
-        outcomes.add(bool(port.round_trips))
-    assert outcomes == {False, True}
+    add, (row, page) = share_memory(port, monkeypatch), next(iter(port.pages.items()))
+    found = set()
+    for number in range(3_000):  # The steps are smaller than the page, whose body is overwritten before its header.
+        found.update(pages.CACHE.shared([row[len(rows.PAGES) :]]))
+        add([(b"%24d" % number, b"?" * 300)])
+    assert found == {page, None}
+    assert await port.ask("HGET", "hash", MEMBERS[0]) == MEMBERS[0][:5]
+    assert port.round_trips
 
 
 def test_a_real_node_reads_pages_from_shared_memory(node):
