@@ -137,7 +137,7 @@ class PageReader(Protocol):
         ...
 
     async def fetch(self, addresses: Sequence[bytes]) -> list[bytes | None]:
-        """Return each page from storage, or None if it does not exist."""
+        """Return the leading pages that fit into one message from storage, with None for one that does not exist."""
         ...
 
     async def open_view(self, level: ConsistencyLevel) -> list[Versioned | None]:
