@@ -44,34 +44,21 @@ GROUPS = {
         "ycsb": Benchmark(
             "perf.ycsb.main", "YCSB workloads, beside other stores or a commit", (*_OTHER_STORES, *_COMPILER)
         ),
-        "h2load": Benchmark(
-            "perf.ycsb.h2load",
-            "checks the load generator of ycsb against h2load",
-            ("h2load:nghttp2-client", "etcd:etcd-server", *_COMPILER),
-        ),
         "local-reads": Benchmark(
             "perf.local_reads", "reads under read leases, and the cost of a holder's failure", _COMPILER
         ),
-        "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes", _COMPILER),
         "queued-writes": Benchmark("perf.queued_writes", "writes with and without ack=queued", _COMPILER),
-        "lua-scripts": Benchmark(
-            "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
-        ),
         "collections": Benchmark("perf.collections", "commands on large collections, beside Redis", _OTHER_STORES[1:]),
         "software": Benchmark("software.speed", "third-party Redis programs, beside Redis", _OTHER_STORES[1:]),
         "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
-        "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
         "feed": Benchmark("perf.feed", "a feed of quotes through a leader kill and the loss of the quorum"),
-        "flood": Benchmark("perf.flood", "the latency of other clients while a limit refuses a flood of writes"),
         "neighbours": Benchmark(
             "perf.neighbours.main", "the latency of small requests beside large ones", _OTHER_STORES
         ),
         "trading-day": Benchmark("perf.trading_day.main", "latency, CPU, memory and disk writes over 20 minutes"),
-        "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
-        "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
         "large-data": Benchmark(
@@ -82,11 +69,7 @@ GROUPS = {
     },
     "Performance of the sources": {
         "bytecodes": Benchmark("perf.bytecodes.main", "Python bytecodes per request, by process and function"),
-        "storage": Benchmark("perf.storage", "applying and reading in the storage process"),
         "many-keys": Benchmark("perf.many_keys", "storage as it grows to ten million keys"),
-        "scan": Benchmark("perf.scan", "streaming a range from the storage process"),
-        "retention": Benchmark("perf.retention", "the cost of retention rules and historical reads"),
-        "wal": Benchmark("perf.wal", "sync latency, recovery time and memory of the write-ahead log"),
     },
     "Fault campaigns": {
         "leader-kills": Benchmark("faults.leader_kills", "kills the leader, and measures the gap in writes"),

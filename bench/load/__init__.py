@@ -2,8 +2,7 @@
 
 Each generator answers a different question:
 
-    player.py   How fast is it? Replays prepared requests at full speed or at a fixed rate (player.c, client_player.py;
-                wrk.py for TLS).
+    player.py   How fast is it? Replays prepared requests at full speed or at a fixed rate (player.c, client_player.py).
     paced.py    What happens under overload? Starts requests on schedule, whether or not the replies keep up.
     steady.py   How long does a fault interrupt service? Writes and reads at a low fixed rate, with retries.
     ledger.py   Is every value correct? Overwrites keys, and tracks which values each may have.

@@ -7,7 +7,6 @@ stores are left the same share of the cores. client_player.py replays calls of a
 
 from __future__ import annotations
 
-import atexit
 import json
 import os
 import struct
@@ -15,9 +14,8 @@ import subprocess
 import sys
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cache
 from pathlib import Path
-from tempfile import NamedTemporaryFile, TemporaryDirectory
+from tempfile import NamedTemporaryFile
 from typing import Any, NamedTuple, Protocol
 
 _HEAD = struct.Struct("=II")
@@ -145,43 +143,6 @@ class RequestTape:
             if self._expected[number] not in answer:
                 faults.append(f"a wrong answer: {answer[:_SHOWN_BYTES]!r}")
         return _parse_result(json.loads(answer), faults)
-
-
-def play_once(
-    protocol: str,
-    requests: Iterable[bytes],
-    ports: Sequence[int],
-    *,
-    connections: int,
-    pipeline: int = 1,
-    greeting: str = "",
-) -> float:
-    """Send each request once, at full speed, and return the requests per second. Raises OSError if any fails.
-
-    `protocol` is "http" or "redis". The connections are spread over the ports. Each first sends the command `greeting`,
-    if any, and then has up to `pipeline` requests in flight.
-    """
-    tape = RequestTape(
-        Path(_player_directory().name, "player"),
-        protocol,
-        (TapeRequest(0, request) for request in requests),
-        connections=connections,
-        pipeline=pipeline,
-        greeting=greeting,
-    )
-    result = tape.play(ports)
-    if result.faults:
-        raise OSError(result.faults[0])
-    return result.per_second
-
-
-@cache
-def _player_directory() -> TemporaryDirectory[str]:
-    """Return a directory with the compiled load generator (player.c). It is deleted when this process exits."""
-    directory = TemporaryDirectory(prefix="vdb")
-    atexit.register(directory.cleanup)
-    compile_player(Path(directory.name))
-    return directory
 
 
 class CallTape:

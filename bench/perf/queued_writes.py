@@ -18,9 +18,8 @@ from tempfile import TemporaryDirectory
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
-from bench.load.dialects import http_request
+from bench.load.dialects import http_request, key_of, value_of
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
-from bench.perf.random_keys import VALUE, key
 
 COLUMNS = ("connections", "committed writes/s", "latency (ms)", "queued writes/s", "latency (ms)", "ratio")
 _PATHS = ("/key", "/key?ack=queued")
@@ -30,7 +29,7 @@ def measure(
     cluster: LocalCluster, player: Path, *, connections: int, keys: int, rounds: int, seconds: float
 ) -> list[str]:
     """Return one row of the table. Raises OSError if a request fails."""
-    bodies = [json.dumps({key(number): VALUE}) for number in random.sample(range(keys), keys)]
+    bodies = [json.dumps({key: value_of(key)}) for key in map(key_of, range(keys))]
     committed: list[PlayResult] = []
     queued: list[PlayResult] = []
     modes = []
@@ -46,7 +45,7 @@ def measure(
             results.append(result)
             # Wait until every node has applied these writes, so that they do not slow down the next measurement.
             for node in range(cluster.nodes):
-                cluster.put(node, key(0), VALUE)
+                cluster.put(node, "applied", "")
         modes.reverse()
     slow, fast = (statistics.median(result.per_second for result in results) for results in (committed, queued))
     return [str(connections), *_cells(committed), *_cells(queued), f"{fast / slow:.2f}"]

@@ -1,15 +1,12 @@
 """Counts the work that one request of a single client costs: how often each process is woken, and its processor time.
 
-    python -m bench request-cost [--requests 300]
-
-It runs five nodes, with one connection to a follower and one request at a time. The work of the idle nodes in the same
-time is subtracted. Wake-ups (voluntary context switches of all threads) hardly depend on what else the machine does;
-times do.
+One connection sends one request at a time to a follower. The work of the idle nodes in the same time is subtracted.
+Wake-ups (voluntary context switches of all threads) hardly depend on what else the machine does, so
+tests/system/test_budget.py can check them.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import socket
 from collections.abc import Callable
@@ -139,22 +136,3 @@ class RequestCostMeter:
         action()
         seconds = (monotonic_ns() - begun_ns) / NS_PER_S
         return {part: CpuUsage.of(pids).minus(before[part]) for part, pids in self._parts.items()}, seconds
-
-
-def total(usages: dict[str, CpuUsage]) -> CpuUsage:
-    return CpuUsage(sum(usage.switches for usage in usages.values()), sum(usage.cpu_us for usage in usages.values()))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--requests", type=int, default=300)
-    options = parser.parse_args()
-    with LocalCluster(5) as cluster:
-        budget = RequestCostMeter(cluster)
-        found = {operation: budget.measure(operation, options.requests) for operation in OPERATIONS}
-    print(f"{'a request':20}" + "".join(f"{operation:>18}" for operation in OPERATIONS))
-    print(f"{'':20}" + f"{'switches':>11}{'us':>7}" * len(OPERATIONS))
-    rows = {part: [usages[part] for usages in found.values()] for part in found["put"]}
-    for part, usages in (rows | {"all": [total(usages) for usages in found.values()]}).items():
-        print(f"{part:20}" + "".join(f"{usage.switches:11.1f}{usage.cpu_us:7.0f}" for usage in usages))
-    return 0

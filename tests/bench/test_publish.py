@@ -147,6 +147,8 @@ def headers_of(name: str, *options: str) -> set[str]:
     if "--summary" in options:
         summary = *report.SUMMARY_COLUMNS, "VaultDB", "source build", "etcd", "Redis", "Valkey"
         return set(map(tables.row, (report.LOAD_COLUMNS, summary)))
+    if "--features" in options:
+        return {tables.row(report.FEATURE_COLUMNS)}
     if name == "ycsb":
         return {tables.row(report.columns(["VaultDB", peer])) for peer in ("etcd", "Redis", "Valkey")}
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")

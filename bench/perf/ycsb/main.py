@@ -1,6 +1,7 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd, Redis and Valkey, or with another version of VaultDB.
 
     python -m bench ycsb --summary
+    python -m bench ycsb --features
     python -m bench ycsb [--full] [--rows PATTERN]
     python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PATTERN] [--kept] [--set ...]
 
@@ -50,7 +51,7 @@ from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall,
 from bench.perf.request_cost import CpuUsage
 from bench.perf.ycsb import failover, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import BOOKING, POST, ROWS, ROWS_FULL, SUMMARY, WORKLOADS, ClientSetup, YcsbRow
+from bench.perf.ycsb.rows import BOOKING, FEATURE_ROWS, POST, ROWS, ROWS_FULL, SUMMARY, WORKLOADS, ClientSetup, YcsbRow
 from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest, etcd, redis, valkey, vaultdb
 from vaultdb.cli.data.workloads import INSERT, MODIFY, SCAN, SCANNED_MAX, UPDATE, operation_kinds, record_chooser
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
@@ -254,7 +255,13 @@ def start(
     begun = [ours()]
     if (options.summary or options.compare) and PROGRAM != ROOT:
         begun.append(ours(ROOT, SOURCE))
-    if options.compare:
+    if options.features:
+        begun += [
+            ours(name="a retention rule for all keys", is_kept=True),
+            ours(name="Flask instead of the fast path", settings={"api.fast_path": "false"}),
+            ours(name="encryption between nodes", is_encrypted=True),
+        ]
+    elif options.compare:
         begun.append(vaultdb(checkout(options.compare, directory / "other"), options.compare, options.compare))
     elif not options.alone:
         peers = (("http", etcd), ("redis", redis), ("redis", valkey))
@@ -275,6 +282,7 @@ def main() -> int:
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
     selection = parser.add_mutually_exclusive_group()
     selection.add_argument("--summary", action="store_true", help="the promised figures, including failover")
+    selection.add_argument("--features", action="store_true", help="the cost of retention, Flask and encryption")
     selection.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
     selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '32 .*: A'")
     others = parser.add_mutually_exclusive_group()
@@ -294,7 +302,10 @@ def main() -> int:
         )
     if not all("=" in setting for setting in arguments.set):
         parser.error("--set takes SECTION.FIELD=VALUE")
-    rows = tuple(SUMMARY) if arguments.summary else (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
+    if arguments.features and (arguments.compare or arguments.kept or arguments.set):
+        parser.error("--features compares with the default settings, so it excludes --compare, --kept and --set")
+    rows: Sequence[YcsbRow] = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
+    rows = tuple(SUMMARY) if arguments.summary else FEATURE_ROWS if arguments.features else rows
     chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.setup.name}: {row}")]
     if not chosen:
         parser.error("--rows matches none of these:\n" + "\n".join(f"{row.setup.name}: {row}" for row in rows))
@@ -312,6 +323,8 @@ def main() -> int:
     parts = [conditions(systems, keys, seconds, rounds), load_table(systems, loaded)]
     if arguments.summary:
         parts.append(report.summary(found, gaps_ms, names))
+    elif arguments.features:
+        parts.append(report.features(found, names))
     elif arguments.compare:
         parts += [report.comparison(found, [name, names[-1]]) for name in names[:-1]]
     else:

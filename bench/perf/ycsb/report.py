@@ -9,11 +9,12 @@ from typing import NamedTuple
 from bench.harness.tables import table
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb.rows import SUMMARY, YcsbRow
+from bench.perf.ycsb.rows import FEATURE_ROWS, SUMMARY, YcsbRow
 from bench.perf.ycsb.systems import VALKEY
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
+FEATURE_COLUMNS = ("feature", "reads/s", "ratio", "writes/s", "ratio")
 SUMMARY_COLUMNS = ("figure", "target")
 """The columns of the summary that precede those of the systems."""
 _PEERS = {"etcd": "http", "Redis": "redis", VALKEY: "redis"}
@@ -108,6 +109,16 @@ def _percentiles(rounds: Sequence[YcsbRound], kind: str) -> str:
     measured = [one.played.kinds[KINDS.index(kind)] for one in rounds]
     _, p50_ms, p99_ms, p999_ms = map(statistics.median, zip(*measured, strict=True))
     return f"{p50_ms:.2f} / {p99_ms:.1f} / {p999_ms:.1f}"
+
+
+def features(found: YcsbResults, names: Sequence[str]) -> str:
+    """Return a table with the rates of each system, and their ratios to those of the first."""
+    lines = [[name] for name in ("none", *names[1:])]
+    for row in FEATURE_ROWS:
+        rates = [per_second(found[row][name]) for name in names]
+        for line, rate in zip(lines, rates, strict=True):
+            line += [f"{rate:,.0f}", f"{rate / rates[0]:.2f}"]
+    return table(FEATURE_COLUMNS, lines)
 
 
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:

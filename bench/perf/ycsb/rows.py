@@ -98,6 +98,8 @@ SUMMARY = {
 """The rows of the summary table, with their titles and targets. They are measured on all stores, each of which uses its
 own protocol if it does not speak that of the row.
 """
+FEATURE_ROWS = (YcsbRow(HTTP, "C"), YcsbRow(HTTP, PUT))
+"""The reads and the writes with which the cost of optional features is measured."""
 ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
     *(

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from bench.harness.builds import PROGRAM, ROOT, is_compiled
 from bench.harness.cluster import LocalCluster, wait_until
+from bench.harness.encrypted import CURVE, EncryptedCluster
 from bench.harness.etcd import EtcdCluster
 from bench.harness.ports import free_ports
 from bench.load.dialects import Dialect, EtcdDialect, HttpDialect, RedisServerDialect, RespDialect, WaitaofDialect
@@ -53,11 +54,15 @@ def vaultdb(
     commit: str = "HEAD",
     *,
     is_kept: bool = False,
+    is_encrypted: bool = False,
     settings: dict[str, str] | None = None,
 ) -> Iterator[SystemUnderTest]:
-    """Run five nodes of the checkout `program`. With `is_kept`, a retention rule covers all keys."""
+    """Run five nodes of the checkout `program`. With `is_kept`, a retention rule covers all keys. With
+    `is_encrypted`, the nodes run the default program, and encrypt their messages to each other.
+    """
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
-    with LocalCluster(NODES, program=program, settings=settings) as cluster:
+    nodes = EncryptedCluster(NODES, CURVE) if is_encrypted else LocalCluster(NODES, program=program, settings=settings)
+    with nodes as cluster:
         compiled = ", compiled" if is_compiled(program) else ""
         if is_kept:
             cluster.launch("retention", "set", "", "--all")

@@ -71,6 +71,12 @@ def test_the_summary_has_the_measured_rates_percentiles_and_gaps() -> None:
     ]
 
 
+def test_features_are_compared_with_the_first_system() -> None:
+    reads, writes = ({"plain": [round_of(8)], "slow": [round_of(count)]} for count in (4, 2))
+    text = report.features({YcsbRow(HTTP, "C"): reads, YcsbRow(HTTP, PUT): writes}, ["plain", "slow"])
+    assert text.splitlines()[2:] == ["| none | 4 | 1.00 | 4 | 1.00 |", "| slow | 2 | 0.50 | 1 | 0.25 |"]
+
+
 def test_faults_name_their_row_and_system() -> None:
     found = {YcsbRow(HTTP, "C"): {"etcd": [round_of(1), round_of(1, 0, "one is wrong")]}}
     assert report.faults(found, {"Redis": round_of(1, 0, "refused").played}) == [

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.perf.scan import StorageUnderTest
+from tests.storage.reads.storage_process import StorageUnderTest
 from vaultdb import limits
 from vaultdb.wire import ipc
 

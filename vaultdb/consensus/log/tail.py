@@ -4,8 +4,8 @@ Two things are written after the last record. They are not part of the log, and 
 
 Zero fill: a record that reaches past the zeros is written with FILL_BYTES of new ones, so that the following records
 land in blocks that are already written. Syncing those does not change the file size, and needs no commit of the file
-system's journal. That is one disk flush instead of two, and about 50 % more syncs per second with five writers
-(`python -m bench wal --layouts`). fallocate does not achieve this, because the first write to a block still changes
+system's journal. That is one disk flush instead of two, and about 50 % more syncs per second with five writers.
+fallocate does not achieve this, because the first write to a block still changes
 metadata. Recycling old segments would, but only once the log has been cut, and it requires renaming files.
 
 The mark: an empty WRITE record follows the last record, and is overwritten by the next one. It is written after the

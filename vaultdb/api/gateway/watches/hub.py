@@ -4,8 +4,7 @@ Writes have priority over watches. A new revision does not wake watches directly
 watches of one range) as dirty. The fan-out then resumes them in time slices, at a bounded rate. A resumed watch sends
 everything that has happened so far.
 
-`api.watches` in /status shows how many watches are open, and `python -m bench watchers` measures their effect on
-writers.
+`api.watches` in /status shows how many watches are open.
 """
 
 from __future__ import annotations
