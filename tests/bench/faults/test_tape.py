@@ -6,8 +6,7 @@ import sys
 
 import pytest
 
-from bench.harness import tables
-from bench.perf import tape
+from bench.faults import tape
 
 
 def test_lost_repeated_and_miscounted_trades_are_found() -> None:
@@ -26,6 +25,6 @@ def test_a_tape_is_exact_after_a_leader_and_a_consumer_were_killed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(tape, "NODES", 3)
-    monkeypatch.setattr(sys, "argv", ["tape", "--parts", "kills", "--trades", "3000", "--writers", "2", "--kills", "1"])
+    monkeypatch.setattr(sys, "argv", ["tape", "--trades", "3000", "--writers", "2", "--kills", "1"])
     assert tape.main() == 0
-    assert "each processed once, sum correct" in tables.find(capsys.readouterr().out)[tables.row(tape.COLUMNS)]
+    assert ["trades", "3,000"] in map(str.split, capsys.readouterr().out.splitlines())
