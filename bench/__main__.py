@@ -71,10 +71,9 @@ GROUPS = {
         "many-keys": Benchmark("perf.many_keys", "storage as it grows to ten million keys"),
     },
     "Fault campaigns": {
-        "leader-kills": Benchmark("faults.leader_kills", "kills the leader, and measures the gap in writes"),
-        "leader-faults": Benchmark("faults.leader_faults", "pauses, cuts off or stalls the leader (root)"),
+        "leader-faults": Benchmark("faults.leader_faults", "kills, pauses, cuts off or stalls the leader (root)"),
         "failover": Benchmark(
-            "faults.failover", "both of these, in one table with etcd (root)", (*_FAULT_TOOLS, *_OTHER_STORES)
+            "faults.failover", "leader-faults in one table, beside etcd (root)", (*_FAULT_TOOLS, *_OTHER_STORES)
         ),
         "lost-writes": Benchmark(
             "faults.lost_writes", "writes lost in a failover, beside Redis (root)", (*_FAULT_TOOLS, *_OTHER_STORES[1:])

@@ -150,7 +150,7 @@ class DiskFaultScenarios:
                 stack.enter_context(self._injection(node, "fdatasync", f"delay_enter={SLOW_MS * 1000}"))
             began_ns = monotonic_ns()
             sleep_ms(SLOW_FOR_MS)
-            _wait(lambda: self._writer.gap_ms(began_ns) is not None, TIMEOUT_MS)
+            _wait(lambda: self._writer.has_succeeded(began_ns), TIMEOUT_MS)
             times = [(ended - begun) / NS_PER_MS for begun, ended in list(self._writer.times) if begun >= began_ns]
             gap_ms = self._gap_since(monotonic_ns(), began_ns)
         faults = self._await_recovery()
@@ -228,7 +228,7 @@ class DiskFaultScenarios:
         """Wait for a request that starts after `now_ns` to succeed. Return the longest gap in writes since
         `since_ns`.
         """
-        _wait(lambda: self._writer.gap_ms(now_ns) is not None, 10_000)
+        _wait(lambda: self._writer.has_succeeded(now_ns), 10_000)
         return self._writer.longest_gap_ms(since_ns, monotonic_ns())
 
     def _await_recovery(self) -> list[str]:

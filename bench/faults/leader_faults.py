@@ -26,7 +26,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from bench.harness import network, results, strace
-from bench.harness.cluster import QUICK_RESTARTS, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
 from bench.harness.etcd import EtcdCluster
 from bench.harness.etcd import missing_requirement as why_no_etcd
 from bench.harness.hosts import HostCluster
@@ -50,12 +50,13 @@ AnyCluster = HostCluster | EtcdCluster
 
 
 @contextlib.contextmanager
-def kill(cluster: AnyCluster, leader: int) -> Iterator[None]:
-    cluster.kill(leader)
-    try:
+def killed(cluster: LocalCluster | EtcdCluster, *nodes: int) -> Iterator[None]:
+    """Kill these nodes in order, and restart them after the block."""
+    with contextlib.ExitStack() as restarts:
+        for node in nodes:
+            cluster.kill(node)
+            restarts.callback(cluster.restart, node)
         yield
-    finally:
-        cluster.restart(leader)
 
 
 @contextlib.contextmanager
@@ -102,7 +103,8 @@ def stall(cluster: AnyCluster, leader: int) -> Iterator[None]:
 
 
 FAULTS: dict[str, Callable[[AnyCluster, int], contextlib.AbstractContextManager[None]]] = {
-    one.__name__: one for one in (kill, consensus, pause, blackhole, deaf, mute, stall)
+    "kill": killed,
+    **{one.__name__: one for one in (consensus, pause, blackhole, deaf, mute, stall)},
 }
 
 
@@ -142,7 +144,7 @@ class FaultRounds:
         that takes too long.
         """
         now_ns, deadline_ns = monotonic_ns(), deadline_after_ms(_GIVE_UP_MS)
-        while any(load.gap_ms(now_ns) is None for load in self.loads):
+        while not all(load.has_succeeded(now_ns) for load in self.loads):
             if ms_until(deadline_ns) < 0:
                 self.violations.append(f"{name}: nothing succeeded within {_GIVE_UP_MS} ms")
                 return

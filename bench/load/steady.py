@@ -17,7 +17,7 @@ from bench.harness.cluster import wait_until
 from bench.load.retrying_client import RetryingClient
 from vaultdb.client.http import Connection, Response
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 _GIVE_UP_MS = 10_000
 _ATTEMPT_TIMEOUT_S = 3.0
@@ -164,17 +164,24 @@ class SteadyLoad(ABC):
     @abstractmethod
     def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None: ...
 
-    def gap_ms(self, since_ns: int) -> float | None:
-        """Return the time from `since_ns` to the first success of a request that started after it, or None if there is
-        none yet.
-        """
-        ends = [ended for begun, ended in self.times if begun >= since_ns]
-        return (min(ends) - since_ns) / NS_PER_MS if ends else None
+    def has_succeeded(self, since_ns: int) -> bool:
+        """Return whether a request that started after `since_ns` has succeeded."""
+        return any(begun >= since_ns for begun, _ in self.times)
 
-    def wait_for_success(self, since_ns: int) -> float:
-        """Wait until a request that started after `since_ns` succeeds, and return `gap_ms`. Raises TimeoutError."""
-        wait_until(lambda: self.gap_ms(since_ns) is not None, "a request succeeds", poll_ms=10)
-        return self.gap_ms(since_ns) or 0.0
+    def wait_for_success(self, since_ns: int) -> None:
+        """Wait until a request that started after `since_ns` succeeds. Raises TimeoutError."""
+        wait_until(lambda: self.has_succeeded(since_ns), "a request succeeds", poll_ms=10)
+
+    def gap_during(self, fault: contextlib.AbstractContextManager[object], linger_ms: float = 0) -> float:
+        """Hold a fault until `linger_ms` after a new request has succeeded, and return the longest gap in that time.
+
+        Raises TimeoutError if no request succeeds.
+        """
+        begun_ns = monotonic_ns()
+        with fault:
+            self.wait_for_success(monotonic_ns())
+            sleep_ms(linger_ms)
+            return self.longest_gap_ms(begun_ns, monotonic_ns())
 
     def longest_gap_ms(self, from_ns: int, to_ns: int) -> float:
         """Return the longest time between the two moments in which no request succeeded."""
@@ -235,7 +242,9 @@ class Reader(SteadyLoad):
 
 
 def longest_gap_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
-    """Return the longest time between the two moments in which no request of any load succeeded."""
+    """Return the longest time between the two moments in which no request of any load succeeded. This is the
+    *gap* that all campaigns report.
+    """
     ends = sorted(ended for load in loads for _, ended in list(load.times) if from_ns <= ended <= to_ns)
     moments = [from_ns, *ends, to_ns]
     return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS

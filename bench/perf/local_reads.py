@@ -22,8 +22,9 @@ import argparse
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -134,13 +135,7 @@ class LocalReadsBenchmark:
             with running(reader):
                 for node in set(range(NODES)) - {leader}:
                     wait_until(partial(self._holds_lease, node), f"node{node} holds a read lease")
-                fault_ns = monotonic_ns()
-                if is_killed:
-                    kill_now(pids)
-                with cluster.paused(*[] if is_killed else [victim]):
-                    writer.wait_for_success(monotonic_ns())
-                    sleep_ms(_AFTER_FAULT_MS)
-                    pause_ms = writer.longest_gap_ms(fault_ns, monotonic_ns())
+                pause_ms = writer.gap_during(_killed(pids) if is_killed else cluster.paused(victim), _AFTER_FAULT_MS)
         if is_killed:
             cluster.restart(victim)
         counts = {
@@ -184,6 +179,12 @@ class LocalReadsBenchmark:
 
     def _ports(self, kind: str) -> list[int]:
         return [self._cluster.ports(node)[kind] for node in range(self._cluster.nodes)]
+
+
+@contextmanager
+def _killed(pids: Mapping[str, int]) -> Iterator[None]:
+    kill_now(pids)
+    yield
 
 
 def _reads(keys: Sequence[str], dialect: Dialect) -> list[TapeRequest]:

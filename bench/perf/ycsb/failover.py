@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack
 from itertools import product
 
+from bench.faults.leader_faults import killed
 from bench.harness.cluster import LocalCluster
 from bench.harness.etcd import EtcdCluster
 from bench.load.steady import Writer, running
 from bench.perf.ycsb.systems import SystemUnderTest
-from vaultdb.runtime.clock import monotonic_ns, sleep_ms
+from vaultdb.runtime.clock import sleep_ms
 
 FAULTS = {"the leader is killed": 1, "a follower and the leader are killed": 2, "the leader is frozen": 0}
 """The number of nodes that each fault kills."""
@@ -30,14 +30,9 @@ def measure(systems: Sequence[SystemUnderTest], rounds: int) -> dict[str, dict[s
 def _gap_ms(cluster: LocalCluster | EtcdCluster, kills: int) -> float:
     """Return the longest time without an acknowledged write. Raises TimeoutError if writes do not resume."""
     writer = Writer(cluster, _WRITES_PER_S, avoids_failed_nodes=True)
-    with running(writer), ExitStack() as repairs:
+    with running(writer):
         sleep_ms(_SETTLE_MS)
-        leader, begun_ns = cluster.leader_of_all(), monotonic_ns()
-        if not kills:
-            repairs.enter_context(cluster.paused(leader))
+        leader = cluster.leader_of_all()
         # The leader is killed last, so that the follower takes no part in the election.
-        for node in ((leader + offset) % cluster.nodes for offset in reversed(range(kills))):
-            cluster.kill(node)
-            repairs.callback(cluster.restart, node)
-        writer.wait_for_success(monotonic_ns())
-        return writer.longest_gap_ms(begun_ns, monotonic_ns())
+        victims = [(leader + offset) % cluster.nodes for offset in reversed(range(kills))]
+        return writer.gap_during(killed(cluster, *victims) if kills else cluster.paused(leader))
