@@ -17,7 +17,6 @@ Run it on an idle machine. The reliability page needs root, and takes about four
 
 from __future__ import annotations
 
-import argparse
 import os
 import platform
 import re
@@ -29,6 +28,7 @@ from pathlib import Path
 from bench.__main__ import program
 from bench.harness import tables
 from bench.harness.builds import ROOT, is_compiled
+from bench.harness.results import plain_parser
 from bench.perf.trading_day import report as trading_day
 from bench.perf.ycsb.main import sync_p50_ms
 from bench.scorecard import page as scorecard
@@ -106,7 +106,7 @@ def _python_build() -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("page", help=f"{' or '.join(PAGES)}, or the path of a page")
     parser.add_argument("--sections", nargs="+", metavar="HEADING", help="default: all")
     arguments = parser.parse_args()

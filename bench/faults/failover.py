@@ -9,13 +9,12 @@ root, iproute2, nftables and strace.
 
 from __future__ import annotations
 
-import argparse
 import sys
 
 from bench.faults import leader_faults
 from bench.harness import tables
 from bench.harness.isolation import SKIPPED
-from bench.harness.results import CampaignResult
+from bench.harness.results import CampaignResult, plain_parser
 
 COLUMNS = ("fault", "rounds", "VaultDB gap (ms)", "with reads (ms)", "etcd gap (ms)")
 FAULTS = {
@@ -38,7 +37,7 @@ def gap(result: CampaignResult | None, fault: str) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="of each fault")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS))
     arguments = parser.parse_args()

@@ -13,7 +13,6 @@ e2fsprogs.
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import http.client
 import json
@@ -28,6 +27,7 @@ from bench.harness.deployment import Deployment
 from bench.harness.disks import LoopDisk
 from bench.harness.isolation import SKIPPED
 from bench.harness.machines import RELEASED
+from bench.harness.results import plain_parser
 from bench.load.steady import Reader, Writer, longest_gap_ms, running, slowest_ms
 from vaultdb.errors import Unavailable
 from vaultdb.limits import MIB
@@ -313,7 +313,7 @@ def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> Operator
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second, and as many reads")
     parser.add_argument("--quick", action="store_true", help="only some of the steps")
     arguments = parser.parse_args()

@@ -31,10 +31,10 @@ from typing import NamedTuple
 from bench.harness import results
 from bench.harness.cluster import LocalCluster
 from bench.harness.etcd import EtcdCluster
-from bench.harness.results import CampaignResult
+from bench.harness.results import CampaignResult, percentile
 from bench.load import paced
 from bench.load.dialects import http_request, redis_command
-from bench.load.paced import DONE, LoadStats, PacedClients, ReplyClassifier, percentile
+from bench.load.paced import DONE, LoadStats, PacedClients, ReplyClassifier
 
 NODES = 5
 KEYS = 100_000
@@ -244,7 +244,7 @@ class OverloadOutcome(NamedTuple):
 
 
 def _p99_ms(second: Mapping[str, Sequence[float]]) -> float:
-    return percentile(sorted(second.get(DONE, ())), 0.99)
+    return percentile(second.get(DONE, ()), 0.99)
 
 
 def describe(tally: LoadStats) -> str:

@@ -11,7 +11,6 @@ then.
 
 from __future__ import annotations
 
-import argparse
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
@@ -21,6 +20,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
+from bench.harness.results import plain_parser
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 COUNTER = "counter"
@@ -131,7 +131,7 @@ def campaign(minutes: float, every_s: float, nodes: int, workers: int) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--every", type=float, default=5, help="seconds from one kill to the next")
     parser.add_argument("--nodes", type=int, default=5)

@@ -15,7 +15,7 @@ import json
 import random
 import signal
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -34,6 +34,12 @@ class CampaignResult:
     """The random seed with which the run can be repeated, or None if nothing in it is random."""
 
 
+def percentile(values: Iterable[float], share: float) -> float:
+    """Return the value below which this share of `values` lies, or NaN if there are none. 1 is the maximum."""
+    ordered = sorted(values)
+    return ordered[min(len(ordered) - 1, int(len(ordered) * share))] if ordered else float("nan")
+
+
 def spread(name: str, values: Sequence[float]) -> dict[str, float]:
     """Return the median, 99th percentile and maximum of `values` as figures, such as `gap_ms_median`.
 
@@ -41,14 +47,18 @@ def spread(name: str, values: Sequence[float]) -> dict[str, float]:
     """
     if not values:
         return {}
-    ordered = sorted(values)
-    p99 = ordered[min(len(ordered) - 1, len(ordered) * 99 // 100)]
-    return {f"{name}_median": statistics.median(ordered), f"{name}_p99": p99, f"{name}_max": ordered[-1]}
+    p99 = percentile(values, 0.99)
+    return {f"{name}_median": statistics.median(values), f"{name}_p99": p99, f"{name}_max": max(values)}
+
+
+def plain_parser(doc: str | None) -> argparse.ArgumentParser:
+    """Return an argument parser without options. `doc` is the description for --help."""
+    return argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
 
 
 def parser(doc: str | None) -> argparse.ArgumentParser:
     """Return an argument parser with --seed and --json. `doc` is the description for --help."""
-    argument_parser = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
+    argument_parser = plain_parser(doc)
     argument_parser.add_argument(
         "--seed", type=int, default=random.SystemRandom().randrange(10_000), help="default: random"
     )

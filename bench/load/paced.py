@@ -98,10 +98,6 @@ class LoadStats:
         return sum(len(second.get(DONE, ())) for second in self.ended[: int(self.seconds)]) / int(self.seconds)
 
 
-def percentile(sorted_times: Sequence[float], share: float) -> float:
-    return sorted_times[int(len(sorted_times) * share)] if sorted_times else float("nan")
-
-
 class _PacedConnection:
     """One client connection, with the state of its request in flight."""
 

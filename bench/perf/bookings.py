@@ -11,7 +11,6 @@ The exit status is 0 only if no call fails, every position equals its number of 
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import statistics
@@ -26,6 +25,7 @@ from typing import NamedTuple
 from bench.harness import tables
 from bench.harness.builds import checkout
 from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.results import plain_parser
 from vaultdb import Client
 
 COLUMNS = ("workload", "per second", "slowest call (ms)", "errors")
@@ -102,7 +102,7 @@ def summarize(name: str, current: Sequence[Round], earlier: Sequence[Round]) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="the duration of a round")
     parser.add_argument("--rounds", type=int, default=3, help="`transact` runs them as one long round")

@@ -9,7 +9,6 @@ With --compare, another version of VaultDB takes the place of Redis.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import random
 import re
@@ -27,6 +26,7 @@ import hiredis
 from bench.harness import tables
 from bench.harness.builds import checkout
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from bench.perf.ycsb import systems
 
 COLUMNS = ("command", "per second", "cost", "CPU time, relative to Redis", "rate, relative to Redis")
@@ -198,7 +198,7 @@ def measure(ours: Store, peer: Store, row: Row, seconds: float, rounds: int) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--elements", type=int, default=1_000_000, help="in each of the four collections")
     parser.add_argument("--seconds", type=float, default=2, help="the length of one measurement")
     parser.add_argument("--rounds", type=int, default=3)

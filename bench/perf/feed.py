@@ -28,6 +28,7 @@ import psutil
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import percentile, plain_parser
 from vaultdb.client import TEXT, Client, Event, Feed
 from vaultdb.client._core.requests import PutMany
 from vaultdb.limits import MIB
@@ -132,7 +133,7 @@ def measure(
         received, stored = receiver.get(_PATIENCE_S), client.snapshot(f"{name}/").values
     delays_ms, rate, memory_mib = sorted(received.delays_ms), offered.count / offered.seconds, offered.memory_mib
     correct = sum(value == stored.get(key) == received.latest.get(key) for key, value in offered.latest.items())
-    percentiles = (f"{delays_ms[int(share * (len(delays_ms) - 1))]:,.0f}" for share in (0.5, 0.99, 1) if delays_ms)
+    percentiles = (f"{percentile(delays_ms, share):,.0f}" for share in (0.5, 0.99, 1) if delays_ms)
     figures = {
         "puts per second": f"{rate:,.0f}",
         "CPU time of a put (µs)": f"{1e6 * offered.cpu_s / offered.count:.1f}",
@@ -155,7 +156,7 @@ def measure(
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--rate", type=int, default=50_000, help="quotes per second")
     parser.add_argument("--symbols", type=int, default=5_000)

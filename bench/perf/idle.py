@@ -9,7 +9,6 @@ The exit status is 0 only if the nodes use less than 10 % of a core, and the mon
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import socket
 import threading
@@ -19,6 +18,7 @@ import psutil
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from vaultdb.runtime.clock import sleep_ms
 
 COLUMNS = ("process", "count", "CPU (% of a core)", "memory (MB)")
@@ -51,7 +51,7 @@ def page(cluster: LocalCluster) -> Iterator[None]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--pages", type=int, default=1)
     arguments = parser.parse_args()

@@ -12,7 +12,6 @@ The load time ends when every node has applied the writes. The other steps begin
 
 from __future__ import annotations
 
-import argparse
 import base64
 import json
 import os
@@ -27,6 +26,7 @@ import psutil
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster, wait_until
+from bench.harness.results import percentile, plain_parser
 from vaultdb import Client, config, limits
 from vaultdb.cluster.launcher import control
 from vaultdb.config import Config
@@ -126,7 +126,7 @@ def restarts(cluster: LocalCluster, configuration: Config, rounds: int) -> Itera
 
 
 def random_reads(cluster: LocalCluster, keys: int, value_bytes: int) -> tuple[list[float], float]:
-    """Read random keys from one node with one client. Return the sorted latencies of single-key reads in ms, and the
+    """Read random keys from one node with one client. Return the latencies of single-key reads in ms, and the
     throughput of multi-key reads in keys per second. The values of the single-key reads are checked.
     """
     source, latencies = random.Random(), []
@@ -138,7 +138,7 @@ def random_reads(cluster: LocalCluster, keys: int, value_bytes: int) -> tuple[li
         begun_ns, count = monotonic_ns(), 0
         for _ in range(10 * _READS // _KEYS_PER_READ):
             count += len(client.get_many(map(key_of, source.choices(range(keys), k=_KEYS_PER_READ))))
-    return sorted(latencies), count * NS_PER_S / (monotonic_ns() - begun_ns)
+    return latencies, count * NS_PER_S / (monotonic_ns() - begun_ns)
 
 
 def seconds_of(cluster: LocalCluster, *arguments: str) -> float:
@@ -163,7 +163,7 @@ def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> 
         sum(psutil.Process(pid).memory_full_info().pss for pid in cluster.pids(node).values()) for node in range(3)
     ]
     yield f"{max(memory) / 1e6:,.0f}"
-    yield f"{latencies[_READS // 2]:.2f} / {latencies[_READS * 99 // 100]:.2f}"
+    yield f"{percentile(latencies, 0.5):.2f} / {percentile(latencies, 0.99):.2f}"
     yield f"{keys_per_s:,.0f}"
     yield from (median for _, median, _ in restarts(cluster, configuration, rounds))
     yield f"{seconds_of(cluster, 'backup', str(backup)):,.1f}"
@@ -179,7 +179,7 @@ def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--gigabytes", type=float, nargs="+", default=[0.5], metavar="N")
     parser.add_argument("--value-bytes", type=int, default=1_000)
     parser.add_argument("--rounds", type=int, default=5, help="the number of restarts of each kind")

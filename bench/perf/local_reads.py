@@ -18,7 +18,6 @@ no request failed, no write was lost, and no checked read was stale or wrong.
 
 from __future__ import annotations
 
-import argparse
 import statistics
 import sys
 import tempfile
@@ -33,6 +32,7 @@ from typing import NamedTuple
 
 from bench.harness import tables
 from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now, wait_until
+from bench.harness.results import plain_parser
 from bench.load.dialects import KEYS_PER_REQUEST, Dialect, HttpDialect, RespDialect, key_of, value_of
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
 from bench.load.steady import Reader, Writer, lost_writes, running
@@ -232,7 +232,7 @@ ROWS = {
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1.0, help="of a round of lone and concurrent; default: 1")
     parser.add_argument("--keys", type=int, default=100_000, help="of a round of new-keys; default: 100,000")

@@ -13,7 +13,6 @@ the page cache, after a clean stop and after a kill -9, and the time to the firs
 
 from __future__ import annotations
 
-import argparse
 import os
 import random
 import shutil
@@ -27,6 +26,7 @@ import psutil
 
 from bench.harness import tables
 from bench.harness.cluster import wait_until
+from bench.harness.results import plain_parser
 from bench.perf.large_data import SETTLES_WITHIN_MS, is_settled
 from vaultdb import config, limits
 from vaultdb.config import StorageSettings
@@ -51,7 +51,7 @@ _SCATTER = 0x9E3779B97F4A7C15
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--keys", type=int, default=10_000_000)
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--per-turn", type=int, default=100)

@@ -28,6 +28,7 @@ from typing import NamedTuple
 
 from bench.harness import results, tables
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from vaultdb import AsyncClient, Client
 from vaultdb.errors import TooStale
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
@@ -191,7 +192,7 @@ def measure(nodes: str, options: argparse.Namespace) -> tuple[list[Quote], list[
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--rate", type=int, default=2_000, help="quotes per second")
     parser.add_argument("--symbols", type=int, default=5_000)

@@ -9,7 +9,6 @@ the rounds.
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import statistics
@@ -18,6 +17,7 @@ from tempfile import TemporaryDirectory
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from bench.load.dialects import http_request, key_of, value_of
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
 
@@ -58,7 +58,7 @@ def _cells(results: list[PlayResult]) -> tuple[str, str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--connections", type=int, nargs="+", default=[1, 8, 64, 256])
     parser.add_argument("--keys", type=int, default=100_000)

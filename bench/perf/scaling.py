@@ -15,7 +15,6 @@ more memory.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import contextlib
 import http.client
@@ -27,6 +26,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from bench.load import paced
 from bench.load.paced import DONE, PacedClients
 from bench.load.sse import SseWatch
@@ -301,7 +301,7 @@ def measure(share: float) -> list[ScalingResult]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--share", type=float, default=1.0, help="of the sizes")
     options = parser.parse_args()
     found = measure(options.share)

@@ -11,10 +11,8 @@ end.
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
-import statistics
 import threading
 from itertools import pairwise
 from typing import Any
@@ -24,6 +22,7 @@ import psutil
 from bench.harness import tables
 from bench.harness.cluster import wait_until
 from bench.harness.nodes import StandaloneCluster
+from bench.harness.results import percentile, plain_parser
 from bench.load.steady import Writer, lost_writes, running
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB, MIB
@@ -90,8 +89,7 @@ def latencies(writer: Writer, from_ns: int, to_ns: int) -> str:
     times = [(ended - begun) / NS_PER_MS for begun, ended in writer.times if from_ns <= begun < to_ns]
     if len(times) < 2:
         return "too few writes"
-    cuts = statistics.quantiles(times, n=100)
-    return f"{cuts[49]:.1f} / {cuts[98]:.1f}"
+    return f"{percentile(times, 0.5):.1f} / {percentile(times, 0.99):.1f}"
 
 
 def common_digest(cluster: StandaloneCluster) -> Figures:
@@ -157,7 +155,7 @@ def transfer(cluster: StandaloneCluster, mib: int, rate: float) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--mib", type=int, default=256, help="what the follower lacks")
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
     parser.add_argument("--bytes-per-s", type=int, default=64 * MIB, help="snapshots.bytes_per_s")

@@ -9,11 +9,11 @@ reverted. With `--retained`, a retention rule keeps them, and the shared history
 
 from __future__ import annotations
 
-import argparse
 import filecmp
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
+from bench.harness.results import plain_parser
 from bench.perf.large_data import load, seconds_of
 from vaultdb import Client
 
@@ -23,7 +23,7 @@ _PREFIX = "key-"
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--keys", type=int, default=200_000)
     parser.add_argument("--retained", action="store_true")
     arguments = parser.parse_args()

@@ -10,7 +10,6 @@ all measured rows meet their targets.
 
 from __future__ import annotations
 
-import argparse
 import shlex
 import subprocess
 import sys
@@ -21,7 +20,7 @@ from pathlib import Path
 from bench.harness import results
 from bench.harness.cluster import ROOT
 from bench.harness.isolation import SKIPPED
-from bench.harness.results import CampaignResult
+from bench.harness.results import CampaignResult, plain_parser
 from bench.scorecard import page
 from bench.scorecard.page import Cells
 from bench.scorecard.rows import ROWS, CampaignRun, ScorecardRow
@@ -113,7 +112,7 @@ def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--rows", nargs="+", type=int, choices=[row.number for row in ROWS], help="default: all")
     parser.add_argument("--quick", action="store_true", help="only the rows that catch most, and less of each")
     parser.add_argument("--seed", type=int, help="for all harnesses; default: each draws its own")

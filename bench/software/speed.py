@@ -9,7 +9,6 @@ log, which concurrent connections can share. Wrong results end the run. `make re
 
 from __future__ import annotations
 
-import argparse
 import statistics
 import time
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ import redis
 
 from bench.harness import tables
 from bench.harness.isolation import SKIPPED
+from bench.harness.results import plain_parser
 from bench.perf.ycsb import systems
 from bench.software.applications import Application, ApplicationFailed, missing_requirement
 from bench.software.cluster import LEARNER, LearnerCluster
@@ -78,7 +78,7 @@ def measure(cluster: LearnerCluster, redis_port: int, row: Row, rounds: int) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--rows", default="", metavar="TEXT", help="only the rows whose name contains this text")
     options = parser.parse_args()

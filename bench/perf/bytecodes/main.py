@@ -10,7 +10,6 @@ follower that gets the requests, or else another follower.
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import pickle
@@ -25,6 +24,7 @@ import psutil
 from bench.harness import tables
 from bench.harness.builds import PROGRAM
 from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
+from bench.harness.results import plain_parser
 from bench.load.dialects import redis_command
 from bench.perf.bytecodes import tracer
 from bench.perf.bytecodes.tracer import NOW_NS, SCENARIO, Stack
@@ -182,7 +182,7 @@ def count(request: str = "put") -> dict[str, dict[Stack, int]]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--tree", action="append", default=[], metavar="PROCESS", help="also list this row's calls")
     parser.add_argument("--request", choices=REQUESTS, default="put")
     options = parser.parse_args()

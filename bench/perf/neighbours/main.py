@@ -11,7 +11,6 @@ checked, and a wrong one ends the run.
 
 from __future__ import annotations
 
-import argparse
 import multiprocessing
 import os
 import random
@@ -30,7 +29,7 @@ from bench.harness.builds import PROGRAM, checkout
 from bench.harness.cluster import LocalCluster
 from bench.harness.etcd import EtcdCluster
 from bench.harness.ports import free_ports
-from bench.load.paced import percentile
+from bench.harness.results import percentile, plain_parser
 from bench.perf.neighbours import workloads
 from bench.perf.neighbours.connection import Address, Connection, Exchange
 from bench.perf.neighbours.workloads import ROWS, Neighbour, Workload
@@ -128,7 +127,7 @@ def measure(
 
 
 def _spread(times: list[float]) -> str:
-    return f"p50 {statistics.median(times):.2f}, p99 {percentile(sorted(times), 0.99):.2f}, max {max(times):.1f} ms"
+    return f"p50 {statistics.median(times):.2f}, p99 {percentile(times, 0.99):.2f}, max {max(times):.1f} ms"
 
 
 def summary(turns: Sequence[Times]) -> tuple[float, float, float]:
@@ -188,7 +187,7 @@ def _unsupported_rows(program: Path) -> Iterator[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     rows = [row for row in ROWS if row != baseline(row)]
     parser.add_argument("--rows", nargs="+", choices=rows, default=rows, help="default: all")
     parser.add_argument("--peers", nargs="*", choices=PEERS, default=PEERS, help="without a name, only VaultDB runs")

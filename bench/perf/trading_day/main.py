@@ -14,7 +14,6 @@ even at the same time, and combined with --redraw. TMPDIR needs room for about e
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import random
@@ -29,6 +28,7 @@ import psutil
 
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster, wait_until
+from bench.harness.results import plain_parser
 from bench.perf import large_data
 from bench.perf.archive import archiving, has_archived
 from bench.perf.trading_day import report
@@ -120,7 +120,7 @@ def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--gigabytes", type=float, nargs="+", default=[1, 0.1], metavar="N")
     parser.add_argument("--minutes", type=float, default=20, help="the length of each run")
     parser.add_argument("--samples", type=Path, metavar="DIRECTORY", help="where the samples and the plot are kept")

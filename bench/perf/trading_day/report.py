@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pygal
 from pygal.style import Style
 
-from bench.load.paced import percentile
+from bench.harness.results import percentile
 
 HEADING = "Trading day"
 PLOT = "benchmarks-trading-day.svg"
@@ -51,7 +51,7 @@ def minutes(samples: Sequence[Sample]) -> float:
 
 
 def p99_ms(samples: Sequence[Sample], workload: str) -> float:
-    return percentile(sorted(ms for sample in samples for ms in sample.latencies_ms.get(workload, ())), 0.99)
+    return percentile((ms for sample in samples for ms in sample.latencies_ms.get(workload, ())), 0.99)
 
 
 def cpu_ms_per_operation(samples: Sequence[Sample], process: str) -> float:

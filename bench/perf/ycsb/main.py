@@ -36,6 +36,7 @@ from random import Random
 
 from bench.harness import tables
 from bench.harness.builds import PROGRAM, ROOT, checkout
+from bench.harness.results import plain_parser
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -276,7 +277,7 @@ def start(
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = plain_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=ROUND_S, help=f"of a round; default: {ROUND_S:g}")
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from bench.harness.results import percentile
 from bench.load import paced
 from bench.load.paced import DONE, LoadStats, PacedClients
 from tests.processes import PATIENCE_S
@@ -52,7 +53,7 @@ def test_every_scheduled_request_is_sent_however_late_the_replies_are(server: so
     stats = _offer(server)
     assert server.left == 1_000_000 - 300  # type: ignore[attr-defined]
     assert stats.counts() == {DONE: 300}
-    assert 0 < paced.percentile(stats.times_ms(), 0.5) <= paced.percentile(stats.times_ms(), 0.99)
+    assert 0 < percentile(stats.times_ms(), 0.5) <= percentile(stats.times_ms(), 0.99)
 
 
 def test_a_closed_connection_is_not_counted_as_a_reply(server: socketserver.ThreadingTCPServer) -> None:
