@@ -1,5 +1,5 @@
 """Books fills through the Python client, and prints the counts as JSON. bench/perf/bookings.py runs this file as a
-script, also with the client of an earlier release, so it imports nothing from `bench`.
+script.
 
     bookings.py NODES ACCOUNT tasks|threads|transact CALLERS SECONDS
 

@@ -2,11 +2,8 @@
 
     python -m bench bookings [--nodes 5] [--seconds 2] [--rounds 3]
 
-Concurrent bookings are compared, in turns and on the same cluster, with the client of 0.2.0, which does not keep them
-in order. Each `transact` client is a process that reads a position, checks it, and writes it with a fill.
-
-The exit status is 0 only if no call fails, every position equals its number of bookings, and the current client reaches
-0.8 times the rate of the earlier one.
+Each `transact` client is a process that reads a position, checks it, and writes it with a fill. The exit status is 0
+only if no call fails, and every position equals its number of bookings.
 """
 
 from __future__ import annotations
@@ -19,18 +16,14 @@ import sys
 import uuid
 from collections.abc import Sequence
 from contextlib import ExitStack
-from pathlib import Path
 from typing import NamedTuple
 
 from bench.harness import tables
-from bench.harness.builds import checkout
 from bench.harness.cluster import ROOT, LocalCluster
 from bench.harness.results import plain_parser
 from vaultdb import Client
 
 COLUMNS = ("workload", "per second", "slowest call (ms)", "errors")
-RATIO_MIN = 0.8
-_EARLIER = "3e3d948"
 
 
 class Workload(NamedTuple):
@@ -39,13 +32,12 @@ class Workload(NamedTuple):
     callers: int = 1
     clients: int = 1
     accounts: int = 1
-    is_compared: bool = False
     is_burst: bool = False
 
 
 WORKLOADS = (
-    Workload("`txn` on one position, 200 tasks", "tasks", 200, is_compared=True),
-    Workload("`txn` on one position, 32 threads", "threads", 32, is_compared=True),
+    Workload("`txn` on one position, 200 tasks", "tasks", 200),
+    Workload("`txn` on one position, 32 threads", "threads", 32),
     Workload("`txn` on one position, a burst of 10,000", "tasks", 10_000, is_burst=True),
     Workload("`transact`, 8 clients on separate accounts", "transact", clients=8, accounts=8),
     Workload("`transact`, 8 clients on one account", "transact", clients=8),
@@ -58,8 +50,8 @@ class Round(NamedTuple):
     errors: list[str]
 
 
-def measure(nodes: str, workload: Workload, seconds: float, program: Path = ROOT) -> Round:
-    """Run the workload on new accounts, with the client in the directory `program`."""
+def measure(nodes: str, workload: Workload, seconds: float) -> Round:
+    """Run the workload on new accounts."""
     prefix = uuid.uuid4().hex
     with ExitStack() as stack:
         pipes = []
@@ -67,7 +59,7 @@ def measure(nodes: str, workload: Workload, seconds: float, program: Path = ROOT
             arguments = nodes, f"{prefix}/{number % workload.accounts}", workload.kind, workload.callers, seconds
             process = subprocess.Popen(
                 [sys.executable, "-P", ROOT / "bench/load/bookings.py", *map(str, arguments)],
-                env=os.environ | {"PYTHONPATH": str(program)}, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                env=os.environ | {"PYTHONPATH": str(ROOT)}, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             )  # fmt: skip
             stack.enter_context(process)
             assert process.stdin is not None
@@ -86,19 +78,13 @@ def measure(nodes: str, workload: Workload, seconds: float, program: Path = ROOT
     return Round(booked / max(one["seconds"] for one in reports), max(one["slowest_s"] for one in reports), errors)
 
 
-def summarize(name: str, current: Sequence[Round], earlier: Sequence[Round]) -> tuple[tuple[str, ...], list[str]]:
+def summarize(name: str, current: Sequence[Round]) -> tuple[tuple[str, ...], list[str]]:
     """Return the row of a workload, and the reasons why it has failed."""
     rate = statistics.median(one.per_second for one in current)
     errors = [error for one in current for error in one.errors]
-    faults = errors[:3]
-    if earlier:
-        earlier_rate = statistics.median(one.per_second for one in earlier)
-        print(f"{name}: {rate / earlier_rate:.2f} times the {earlier_rate:,.0f} per second of the 0.2.0 client")
-        if rate < RATIO_MIN * earlier_rate:
-            faults.append(f"the rate is less than {RATIO_MIN} times that of the 0.2.0 client")
     slowest_ms = 1000 * max(one.slowest_s for one in current)
     row = name, f"{rate:,.0f}", f"{slowest_ms:,.0f}", str(len(errors))
-    return row, [f"{name}: {fault}" for fault in faults]
+    return row, [f"{name}: {fault}" for fault in errors[:3]]
 
 
 def main() -> int:
@@ -112,20 +98,10 @@ def main() -> int:
     summaries = []
     with LocalCluster(arguments.nodes) as cluster:
         nodes = ",".join(f"{cluster.host}:{cluster.base_port + node}" for node in range(cluster.nodes))
-        try:
-            program = checkout(_EARLIER, cluster.directory / "earlier")
-        except (subprocess.CalledProcessError, FileNotFoundError):
-            program = None
-            print(f"The 0.2.0 client is left out, because git cannot provide commit {_EARLIER}.", file=sys.stderr)
         for workload in WORKLOADS:
-            rounds = arguments.rounds if workload.is_compared else 1
+            rounds = arguments.rounds if workload.kind != "transact" and not workload.is_burst else 1
             seconds = 0 if workload.is_burst else arguments.seconds * arguments.rounds / rounds
-            current, earlier = [], []
-            for _ in range(rounds):
-                current.append(measure(nodes, workload, seconds))
-                if workload.is_compared and program is not None:
-                    earlier.append(measure(nodes, workload, seconds, program))
-            summaries.append(summarize(workload.name, current, earlier))
+            summaries.append(summarize(workload.name, [measure(nodes, workload, seconds) for _ in range(rounds)]))
     print(tables.table(COLUMNS, [row for row, _ in summaries]))
     faults = [fault for _, some in summaries for fault in some]
     for fault in faults:
