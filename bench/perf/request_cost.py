@@ -35,9 +35,7 @@ class RequestTemplate(NamedTuple):
 
 
 def _over_http(request_line: bytes, body: bytes = b"") -> RequestTemplate:
-    """Return the template of an HTTP request. A `%d` in `request_line` is replaced by the sequence number."""
-    rest = b" " + _HTTP % (len(body), body)
-    return RequestTemplate(lambda number: (request_line % number if b"%d" in request_line else request_line) + rest)
+    return RequestTemplate(lambda _: request_line + b" " + _HTTP % (len(body), body))
 
 
 def _over_redis(answer_end: bytes, *parts: bytes) -> RequestTemplate:
@@ -52,11 +50,7 @@ KEYS = 1_000
 """The number of keys that are written before the measurement: `budget0`, `budget1` and so on."""
 OPERATIONS = {
     "put": _over_http(b"PUT /key/budget", _VALUE),
-    "post": _over_http(b"POST /key", b'{"budget": "%b"}' % _VALUE),
-    "txn": _over_http(b"POST /txn", b'{"then": [{"put": "budget", "value": "%b"}]}' % _VALUE),
     "get stale": _over_http(b"GET /key/budget?consistency=stale"),
-    "get stale, first": _over_http(b"GET /key/budget%d?consistency=stale"),
-    "get linearizable": _over_http(b"GET /key/budget"),
     "GET, pipelined": _over_redis(b"x\r\n", b"GET", b"budget%d"),
     "SET, pipelined": _over_redis(b"+OK\r\n", b"SET", b"budget%d", _VALUE),
 }
@@ -106,11 +100,7 @@ class RequestCostMeter:
         self._idle = {part: usage.per(idle_s) for part, usage in self._idle.items()}
 
     def measure(self, operation: str, requests: int) -> dict[str, CpuUsage]:
-        """Return the cost of one request for each group of processes, such as "leader: api".
-
-        The operation `get stale, first` measures the first read of each key, so it can be measured only once, and with
-        fewer than KEYS requests.
-        """
+        """Return the cost of one request for each group of processes, such as "leader: api"."""
         request, answer_end, port, pipeline = OPERATIONS[operation]
         address = (self._cluster.host, self._cluster.ports(self._entry_node)[port])
         with socket.create_connection(address, timeout=10) as connection:
