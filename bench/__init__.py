@@ -7,6 +7,7 @@
     software/     runs third-party Redis programs through faults, and measures their throughput
     scorecard/    runs the campaigns, and compares their results with the reliability targets
     publish.py    writes results to the pages in docs/measurements
+    arm/          checks reads from shared memory on ARM, with a model and an emulator
     checkers/     verify recorded histories: linearizability, watches, leases and locks
     load/         load generators and clients
     harness/      clusters of real nodes, and the means to inject faults; the system tests use it too

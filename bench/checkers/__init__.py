@@ -7,6 +7,7 @@ leases, locks             check expiry and mutual exclusion
 queues                    checks that a queue loses, repeats and reorders nothing
 watches, key_history      check watch events, key histories and diffs
 linearizability, shrink   search for a linearization as Porcupine does, and minimize a counterexample
+matching                  maximum bipartite matching
 timeline                  draws a violation
 main, formats             the command line, and the parsers of Jepsen's and Porcupine's logs
 """

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from bench.faults import tape
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
 
 
 def test_lost_repeated_and_miscounted_trades_are_found() -> None:
@@ -21,10 +20,7 @@ def test_lost_repeated_and_miscounted_trades_are_found() -> None:
 
 @pytest.mark.long
 @pytest.mark.system
-def test_a_tape_is_exact_after_a_leader_and_a_consumer_were_killed(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(tape, "NODES", 3)
-    monkeypatch.setattr(sys, "argv", ["tape", "--trades", "3000", "--writers", "2", "--kills", "1"])
-    assert tape.main() == 0
-    assert ["trades", "3,000"] in map(str.split, capsys.readouterr().out.splitlines())
+def test_a_tape_is_exact_after_a_leader_and_a_consumer_were_killed() -> None:
+    with LocalCluster(3, settings=QUICK_RESTARTS) as cluster:
+        result = tape.campaign(cluster, trades=3_000, writers=2, kills=1)
+    assert (result.faults, result.figures["trades"]) == ([], 3_000)
