@@ -2,7 +2,6 @@
 
     python -m bench publish benchmarks
     python -m bench publish reliability [--sections Failover]
-    python -m bench publish docs/getting-started/sizing.md
     python -m bench publish path/to/copy.md
 
 In each section that has a table, every `python -m bench NAME` in backticks is run, and the tables that these commands
