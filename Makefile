@@ -41,7 +41,7 @@ PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:n
   redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev npm:npm go:golang-go \
   javac:default-jdk-headless ping:iputils-ping httpie:httpie
 RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 spin:spin \
-  curl:curl
+  curl:curl python3-config:python3-dev
 tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
@@ -99,26 +99,21 @@ MINUTES ?=
 chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)
 	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES))
 
-# FULL=1 runs all workloads on a million keys. COMPARE=<commit> compares with that version instead of etcd and Redis.
-# PAGE=docs/measurements/benchmarks.md writes the result there. COMPILED=1 measures the compiled build.
-# ROWS=<pattern> selects rows. KEPT=1 adds a retention rule for all keys.
+# Measures the compiled build; BENCH_PROGRAM=. measures the sources. FULL=1 runs all workloads on a million keys, and
+# ROWS=<pattern> selects some. COMPARE=<commit> compares with that version instead of the other stores. KEPT=1 adds a
+# retention rule for all keys.
 FULL ?=
 COMPARE ?=
-PAGE ?=
-COMPILED ?=
 ROWS ?=
 KEPT ?=
-bench: export BENCH_PROGRAM = $(if $(COMPILED),build/compiled)
-bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
-	$(if $(COMPILED),$(BIN)/python packaging/compiled.py)
-	$(BIN)/python -m bench ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
-	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
-	$(if $(ROWS)$(COMPARE),,$(BIN)/python -m bench bookings)
+bench: $(VENV)/dev.stamp ## measure the promised figures, compared with etcd, Redis and Valkey
+	$(BIN)/python -m bench ycsb $(if $(ROWS),--rows "$(ROWS)",$(if $(FULL),--full,--summary)) \
+	  $(if $(COMPARE),--compare $(COMPARE)) $(if $(KEPT),--kept)
 
-docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands and settings
+docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands, settings and the Python API
 	$(BIN)/python -m tests.documentation.generate
 
-site: $(VENV)/site/stamp ## build the manual and the Python reference as a website in build/site/html
+site: $(VENV)/site/stamp ## build the manual as a website in build/site/html
 	$(BIN)/python -m tests.documentation.website
 	PATH="$(abspath $(VENV))/site/bin:$$PATH" zensical build --strict --config-file build/site/mkdocs.yml
 	@echo "To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site/html"

@@ -1,12 +1,14 @@
 """Adds what pyproject.toml cannot say: config/ is installed with the package, as vaultdb/configurations; packages name
-the commit that they were built from; and wheels of `make dist` have compiled modules.
+the commit that they were built from; and packages for servers have compiled modules.
 """
 
 import os
 import runpy
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import find_packages, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
@@ -42,11 +44,23 @@ class Build(build_py):
             stamp(self.build_lib)
 
 
+class Compile(build_ext):
+    """Compiles the C files on all cores. They belong to one extension, which setuptools would compile on one."""
+
+    def build_extensions(self) -> None:
+        compile_files = self.compiler.compile
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            self.compiler.compile = lambda sources, **options: [
+                *pool.map(lambda source: compile_files([source], **options)[0], sources)
+            ]
+            super().build_extensions()
+
+
 is_compiled = os.environ.get("VAULTDB_COMPILED") == "1"
 
 setup(
     packages=find_packages(include=["vaultdb*", "monitor*"]),
     package_dir={"": "."},
     ext_modules=runpy.run_path("packaging/compiled.py")["extensions"]() if is_compiled else [],
-    cmdclass={"build_py": Build, "sdist": Archive},
+    cmdclass={"build_ext": Compile, "build_py": Build, "sdist": Archive},
 )

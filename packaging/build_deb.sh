@@ -2,8 +2,9 @@
 # Builds the Debian package of this checkout: packaging/build_deb.sh [DIRECTORY], dist/ if none is given.
 #
 # It contains a virtual environment, /opt/vaultdb, with the packages in requirements/run.lock. It uses the Python of the
-# Debian release that this is built on, and is for that release and architecture. Needs python3-venv, and the network
-# for the packages. DEBFULLNAME and DEBEMAIL name the maintainer; by default, it is the author of the last commit.
+# Debian release that this is built on, and is for that release and architecture. It needs python3-venv, and the network
+# for the packages. It compiles the modules that compiled.py lists, which needs gcc and python3-dev; VAULTDB_COMPILED=0
+# skips that. DEBFULLNAME and DEBEMAIL name the maintainer; by default, it is the author of the last commit.
 set -eu
 
 source=$(cd "$(dirname "$0")/.." && pwd)
@@ -13,6 +14,11 @@ prefix=/opt/vaultdb
 locked="install -qq --disable-pip-version-check --no-input --no-compile --require-hashes --only-binary :all:"
 
 "$python" -c 'import ensurepip, venv' 2>/dev/null || { echo "Error: venv is missing; apt install python3-venv" >&2; exit 1; }
+export VAULTDB_COMPILED="${VAULTDB_COMPILED:-1}"
+if [ "$VAULTDB_COMPILED" = 1 ] && ! { command -v gcc && command -v "$python-config"; } >/dev/null; then
+    echo "Warning: building without compiled modules, which is slower; for them, apt install gcc python3-dev" >&2
+    VAULTDB_COMPILED=0
+fi
 author=$(git -C "$source" log -1 --format='%an <%ae>' 2>/dev/null) || true
 maintainer=${DEBEMAIL:+${DEBFULLNAME:-The VaultDB authors} <$DEBEMAIL>}
 maintainer=${maintainer:-${author:-The VaultDB authors <root@$(hostname)>}}
@@ -23,15 +29,16 @@ umask 022
 root=$work/root
 mkdir -p "$root" "$work/source" "$output"
 
-# Build the wheel with the pinned setuptools. Use a copy of the source, because building leaves files behind.
-(cd "$source" && cp -r --parents vaultdb monitor config packaging/monitoring pyproject.toml setup.py README.md LICENSE \
-    "$work/source")
+# Build the wheel with the pinned tools. Use a copy of the source, because building leaves files behind.
+(cd "$source" && cp -r --parents vaultdb monitor config packaging/compiled.py packaging/monitoring pyproject.toml \
+    setup.py README.md LICENSE "$work/source")
 "$python" -I "$source/vaultdb/cli/commit.py" >"$work/source/vaultdb/cli/commit.txt"
 "$python" -m venv "$work/tools"
-awk '/^[^ ]/ { wanted = /^setuptools==/ } wanted' "$source/requirements/dev.lock" >"$work/setuptools.txt"
+tools='setuptools|mypy|mypy-extensions|ast-serialize|librt|pathspec|types-greenlet|types-psutil'
+awk "/^[^ ]/ { wanted = /^($tools)==/ } wanted" "$source/requirements/dev.lock" >"$work/tools.txt"
 # shellcheck disable=SC2086  # options
-"$work/tools/bin/pip" $locked -r "$work/setuptools.txt"
-"$work/tools/bin/pip" wheel -qq --no-deps --no-index --no-build-isolation -w "$work" "$work/source"
+"$work/tools/bin/pip" $locked -r "$work/tools.txt" -r "$source/requirements/run.lock" # mypyc reads their types
+"$work/tools/bin/pip" wheel -q --no-deps --no-index --no-build-isolation -w "$work" "$work/source"
 
 # Create the environment, and remove the build directory's path from it.
 "$python" -m venv --without-pip "$root$prefix"

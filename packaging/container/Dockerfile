@@ -2,7 +2,7 @@
 #   docker build -t vaultdb -f packaging/container/Dockerfile .
 # It runs without root and on a read-only root file system: only the data and /tmp are written to.
 FROM debian:bookworm-slim AS build
-RUN apt-get update && apt-get install -y --no-install-recommends git python3-venv
+RUN apt-get update && apt-get install -y --no-install-recommends gcc git libc6-dev python3-dev python3-venv
 COPY . /source
 RUN /source/packaging/build_deb.sh /package && dpkg-deb --extract /package/vaultdb_*.deb /image
 

@@ -27,6 +27,7 @@ def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
     if reason := images.skip_reason():
         pytest.skip(f"NOT TESTED: {reason}")
     image = Image(PROJECT / "packaging" / "container" / "Dockerfile", PROJECT, tmp_path)
+    assert any(image.root.glob("opt/vaultdb/lib/*/site-packages/vaultdb/api/http/fast_path.*.so"))
     ports = free_ports(3)
     (image.root / "etc" / "vaultdb").mkdir()
     (image.root / "etc" / "vaultdb" / "production.toml").write_text(
