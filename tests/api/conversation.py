@@ -8,8 +8,9 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.config import ApiSettings
 
 _LONG_MS = 600_000

@@ -24,8 +24,9 @@ from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.http.app import create_app, default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol import responses
+from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes
 from vaultdb.client._core.nodes import DEFAULT_PORT

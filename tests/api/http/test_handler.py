@@ -18,7 +18,8 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.access import BACKEND_KEY, INFO_REQUESTS_MAX
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.handler import HttpHandler
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.protocol.responses import HttpAnswer
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
@@ -79,6 +80,7 @@ def test_queries_in_flight_are_bounded(path: str) -> None:
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
+@pytest.mark.sources
 def test_a_refused_write_does_not_stay_in_memory(fast_path: bool) -> None:
     """Planted bug: the rejection is raised, so its traceback keeps the request and its value alive until the next
     garbage collection. Under overload, this accumulated a gigabyte in three seconds.

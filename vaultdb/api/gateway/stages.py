@@ -18,13 +18,13 @@ API, CONSENSUS, STORAGE = range(3)
 class StageTimer:
     """Accumulates the time that one request spends in each stage."""
 
-    __slots__ = ("_since_ns", "_stage", "spent_ns")
+    __slots__ = ("_since_ns", "_stage", "spent_ns", "started_ns")
 
     def __init__(self) -> None:
         self.spent_ns = [0, 0, 0]
         """The time spent in API, CONSENSUS and STORAGE, not counting the current stage."""
         self._stage = API
-        self._since_ns = monotonic_ns()
+        self.started_ns = self._since_ns = monotonic_ns()
 
     def restart(self) -> None:
         """Do not count the time that has passed in the current stage."""

@@ -8,22 +8,25 @@ revision, or several tags in If-Match. tests/api/http/test_fast_path.py checks t
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
+from wsgiref.types import WSGIApplication
 
 from pydantic_core import PydanticSerializationError
 
+from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http import access
 from vaultdb.api.http.blueprints import keys
 from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.operations import batches, reads, writes
 from vaultdb.api.http.protocol import checks, responses
-from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.http.server.request_cache import ParsedHead, RequestCache
 from vaultdb.api.http.server.wsgi import error_response
 from vaultdb.api.http.signature import Signature
@@ -33,6 +36,7 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Rejected, VaultError
+from vaultdb.kv.store import PLAIN_FIELDS
 
 
 class _Route(NamedTuple):
@@ -68,9 +72,11 @@ _UNIQUE_HEADERS = frozenset((b"x-request-id", b"idempotency-key", b"vaultdb-sess
 
 
 class FastPathHandler(HttpHandler):
-    @cached_property
-    def request_cache(self) -> RequestCache:
-        return RequestCache()
+    def __init__(
+        self, node: Node, app: WSGIApplication, counters: ApiCounters, authenticator: Authenticator | None = None
+    ) -> None:
+        super().__init__(node, app, counters, authenticator)
+        self.request_cache = RequestCache()
 
     def connections(self, settings: ApiSettings) -> HttpConnections:
         return HttpConnections(
@@ -194,7 +200,7 @@ class FastPathHandler(HttpHandler):
         self.reply(request, answer)
 
     def _on_write_done(
-        self, request: HttpRequest, respond: Callable[[WriteResult], HttpResponse], outcomes: list[WriteOutcome]
+        self, request: HttpRequest, respond: Callable[[WriteResult], HttpAnswer], outcomes: list[WriteOutcome]
     ) -> None:
         (outcome,) = outcomes
         try:
@@ -215,7 +221,7 @@ def _match(method: str, path: bytes) -> tuple[_Route | None, bytes | None]:
 def _read_response(key: bytes, head: ParsedHead, values: ReadValues, node: Node) -> HttpAnswer:
     """Return the response to a read, from the template of its head if that applies."""
     template, found, staleness_ms = head.template, values.found[0], values.staleness_ms
-    if template and found is not None and len(found) == 2:
+    if template and found is not None and len(found) == PLAIN_FIELDS:
         body, value_revision = found
         try:
             if not head.headers.prefers_raw:

@@ -13,9 +13,9 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
 from vaultdb.api.http.access import BACKEND_KEY, Backend
 from vaultdb.api.http.operations import batches
-from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
+from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer, HttpResponse
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.http.server.wsgi import WsgiHandler
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.load.slow_log import HTTP
@@ -47,9 +47,10 @@ class HttpHandler(WsgiHandler):
 
     def reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
         """Send the response to a request that could not be answered immediately."""
-        if (stages := request.stages) is not None:
+        stages = request.stages
+        if stages is not None and monotonic_ns() - stages.started_ns >= self._slow_log.threshold_ns:
             stages.enter(API, monotonic_ns())
-            if sum(stages.spent_ns) >= self._slow_log.threshold_ns:
+            if sum(stages.spent_ns) >= self._slow_log.threshold_ns:  # Waiting for the body does not count.
                 self._log_slow(request, stages.spent_ns, 200 if isinstance(answer, bytes) else answer.status)
         if self._complete(request, answer) is not None:
             request.connection.reply(request, answer)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
@@ -13,9 +14,9 @@ def run_callbacks(calls: Iterable[tuple[Any, ...]]) -> None:
     """Run each (callback, *arguments) tuple. If a callback raises, the others still run, and the exception is raised
     again in the next iteration of the event loop.
     """
-    for callback, *arguments in calls:
+    for one in calls:
         try:
-            callback(*arguments)
+            operator.call(*one)
         except Exception as error:  # noqa: BLE001  it is raised again
             asyncio.get_running_loop().call_soon(_raise, error)
 

@@ -134,7 +134,7 @@ class RespParser:
         return end
 
 
-def _size_bytes(request: RespRequest) -> int:
+def _size_bytes(request: object) -> int:
     """Return the size that a request had on the wire. It is exact, because hiredis accepts numbers only in their
     shortest form. Raises TypeError unless `request` is a list of bytes.
     """
@@ -144,7 +144,8 @@ def _size_bytes(request: RespRequest) -> int:
     for part in request:
         if type(part) is not bytes:
             raise TypeError(_NOT_A_REQUEST)
-        size_bytes += _STRING_BYTES[len(part)] if len(part) < _TABULATED_LENGTHS else _string_bytes(len(part))
+        length = len(part)
+        size_bytes += _STRING_BYTES[length] if length < _TABULATED_LENGTHS else _string_bytes(length)
     return size_bytes
 
 

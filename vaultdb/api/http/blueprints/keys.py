@@ -16,7 +16,7 @@ from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import VALUE, ConditionalHeaders, ReadHeaders, WriteHeaders
 from vaultdb.api.http.models.queries import ReadQuery
 from vaultdb.api.http.operations import batches, reads, transactions, writes
-from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.responses import HttpResponse, decoded
 from vaultdb.api.http.server.loop_flask import cancel_on_disconnect
 from vaultdb.api.http.signature import Body, Reply
 from vaultdb.api.model.batches import BatchItems
@@ -132,7 +132,8 @@ async def _execute(headers: WriteHeaders, *attempts: writes.Write) -> HttpRespon
 
     async def attempt(position: int) -> HttpResponse:
         command, queued, respond = attempts[position]
-        return respond(await current_node.write(command, queued=queued, idempotency_key=idempotency_keys[position]))
+        result = await current_node.write(command, queued=queued, idempotency_key=idempotency_keys[position])
+        return decoded(respond(result))
 
     for position in range(len(attempts) - 1):
         with suppress(PreconditionFailed):

@@ -14,7 +14,7 @@ from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.conditions import Condition
 from vaultdb.api.http.protocol.json_body import parse_members, type_name
-from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.responses import HttpAnswer, HttpResponse
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.model.errors import too_many_operations
 from vaultdb.api.model.operations import as_command, conditional, parse_lease
@@ -23,7 +23,7 @@ from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 
-Write = tuple[Command, bool, Callable[[WriteResult], HttpResponse]]
+Write = tuple[Command, bool, Callable[[WriteResult], HttpAnswer]]
 """A command, whether to respond as soon as it is queued, and the function that builds the response."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -31,7 +31,22 @@ class HttpResponse(NamedTuple):
     body: bytes
 
 
-def written(is_delete: bool, queued: bool, command: Command, result: WriteResult) -> HttpResponse:
+HttpAnswer = HttpResponse | bytes
+"""A response. As an optimization, one with status 200 may be given as its encoded headers and body, to which the
+connection prepends the status line and its own headers.
+"""
+_WRITTEN = b"%b: %b\r\n%%b%b: %b\r\ncontent-length: %%d\r\n\r\n%%b" % (*JSON_CONTENT, *API_HEADER)
+
+
+def decoded(answer: HttpAnswer) -> HttpResponse:
+    if not isinstance(answer, bytes):
+        return answer
+    head, _, body = answer.partition(b"\r\n\r\n")
+    fields = [line.partition(b": ") for line in head.split(b"\r\n")]
+    return HttpResponse(200, [(name, value) for name, _, value in fields], body)
+
+
+def written(is_delete: bool, queued: bool, command: Command, result: WriteResult) -> HttpAnswer:
     """Return the response to a put or delete that was committed or, with `ack=queued`, queued. Raises
     PreconditionFailed.
     """
@@ -40,19 +55,15 @@ def written(is_delete: bool, queued: bool, command: Command, result: WriteResult
     if type(command) is commands.Txn:
         (operation,) = command.then
         result = conditional_result(result, operation[commands.OP_KEY_FIELD])
-    revision = b"%d" % result.revision
-    headers = [JSON_CONTENT]
-    body = b'{"revision": %s' % revision
-    if is_delete:
-        body += b', "deleted": %d' % result.keys
-    else:
-        headers.append((b"etag", b'"%s"' % revision))
+    revision = result.revision
+    lines, fields = (b"", b', "deleted": %d' % result.keys) if is_delete else (b'etag: "%d"\r\n' % revision, b"")
     if queued:
-        headers.append((b"vaultdb-ack", b"committed"))
-        body += b', "ack": "committed"'
+        lines += b"vaultdb-ack: committed\r\n"
+        fields += b', "ack": "committed"'
     if result.replayed:
-        headers.append(_REPLAYED)
-    return with_body(200, headers, body + b"}")
+        lines += header_lines([_REPLAYED])
+    body = b'{"revision": %d%b}' % (revision, fields)
+    return _WRITTEN % (lines, len(body), body)
 
 
 def write_document(
@@ -99,10 +110,10 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> HttpRespons
         extra.append((b"vaultdb-revision", b"%d" % error.revision))
     if error.replayed:
         extra.append(_REPLAYED)
-    if error.retry_after_s is not None:
-        extra.append((b"retry-after", b"%d" % error.retry_after_s))
+    if (retry_after_s := getattr(error, "retry_after_s", None)) is not None:  # An extension may give a float.
+        extra.append((b"retry-after", b"%d" % retry_after_s))
     fields = (error.http_status, error.code, error.title, str(error), outcome_of(error))
-    body = _problem_body(*fields, **error.about) if error.about else _cached_problem_body(*fields)
+    body = _problem_body(*fields, error.about) if error.about else _cached_problem_body(*fields)
     return with_body(error.http_status, [_PROBLEM, *extra], body)
 
 
@@ -130,7 +141,9 @@ def empty(status: int, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpRespo
     return HttpResponse(status, [*headers, API_HEADER], b"")
 
 
-def _problem_body(status: int, code: str, title: str, detail: str, outcome: str, /, **about: Any) -> bytes:
+def _problem_body(
+    status: int, code: str, title: str, detail: str, outcome: str, about: Mapping[str, Any] | None = None
+) -> bytes:
     fields = {
         "type": f"urn:vaultdb:problem:{code}",
         "title": title,
@@ -138,7 +151,7 @@ def _problem_body(status: int, code: str, title: str, detail: str, outcome: str,
         "detail": detail,
         "code": code,
         "outcome": outcome,
-        **about,
+        **(about or {}),
     }
     # A lone surrogate from the request is escaped again, as the client sent it.
     return _to_json(fields).encode(errors="backslashreplace")

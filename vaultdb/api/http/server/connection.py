@@ -19,8 +19,8 @@ import httptools
 from vaultdb import limits
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
-from vaultdb.api.http.protocol.responses import HeaderList
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.http.server.state import HttpServerState
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable

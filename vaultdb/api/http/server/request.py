@@ -7,7 +7,7 @@ from typing import Protocol
 
 from vaultdb.api.gateway.stages import StageTimer
 from vaultdb.api.http.protocol.checks import Headers
-from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
+from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer
 from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.load.clients import ConnectionLoad
 
@@ -45,12 +45,6 @@ class Responder(Protocol):
 
     def end_stream(self, request: HttpRequest, *, is_complete: bool) -> None:
         """End the body. If it is incomplete, the connection is closed, so that the client can see that."""
-
-
-HttpAnswer = HttpResponse | bytes
-"""A response. As an optimization, one with status 200 may be given as encoded bytes, to which the connection prepends
-the status line and its own headers.
-"""
 
 
 class HttpRequest:

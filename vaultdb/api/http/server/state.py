@@ -9,8 +9,8 @@ from http.client import responses as reason_phrases
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.protocol import responses
-from vaultdb.api.http.protocol.responses import HeaderList
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.http.server.request_cache import ParsedHead, RequestCache
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, C, ConnectionSet

@@ -24,9 +24,9 @@ from wsgiref.types import WSGIApplication, WSGIEnvironment
 
 from vaultdb import limits
 from vaultdb.api.http.protocol import checks, responses
-from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
+from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer, HttpResponse
 from vaultdb.api.http.server import greenlets
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.errors import Unavailable, VaultError
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.logs import logger
