@@ -1,12 +1,13 @@
-"""The compiled build: mypyc compiles the modules on the write path to C, which saves a fifth of a write's CPU time.
+"""The compiled build: mypyc compiles the modules that most requests pass through to C.
 
     python packaging/compiled.py [DIRECTORY]      creates a copy of this checkout with compiled modules
 
-setup.py calls `extensions` for the wheels that `make dist` builds. Modules are never compiled in a working checkout,
-because Python would import them instead of the sources, even after the sources have been edited.
+setup.py calls `extensions` for the Debian package, the image and the wheels of `make dist`. Modules are never compiled
+in a working checkout, because Python would import them instead of the sources, even after the sources have been edited.
 
 Compiled code trusts the declared types. Data from a log or a socket must therefore be validated before it is assigned
-to a typed variable. Compiled code also ignores the `from` of a `raise`, so `__cause__` is not set.
+to a typed variable. Compiled code also ignores the `from` of a `raise`, so `__cause__` is not set. It copies
+tuples whose length is declared, so they have no identity. tests/packaging/test_compiled.py checks for two more traps.
 """
 
 from __future__ import annotations
@@ -19,7 +20,18 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parent.parent
-COMPILED = ("raft", "kv", "wire", "storage", "consensus")
+COMPILED = (
+    *("raft", "kv", "btree", "wire", "storage", "consensus"),
+    *(f"api/gateway/{name}" for name in ("writes", "stages", "ipc/batcher", "ipc/channel", "ipc/link")),
+    *(f"api/model/{name}" for name in ("callbacks", "operations")),
+    *(f"api/http/{name}" for name in ("fast_path", "handler", "protocol/head", "protocol/responses")),
+    *(f"api/http/server/{name}" for name in ("connection", "connections", "request", "request_cache", "state")),
+    *(f"api/resp/{name}" for name in ("connection", "dispatcher", "merging", "parser", "pipeline", "writer")),
+    *(f"api/resp/txn/{name}" for name in ("attempt", "buffer", "commits", "optimistic", "pages", "scheduler")),
+    "api/resp/pubsub/events",  # Only a compiled class can inherit from a compiled class.
+    "api/transport/connections",
+)
+"""The packages and modules that are compiled, relative to vaultdb/."""
 SOURCES = (
     "vaultdb/consensus/interfaces.py",  # protocols that tests implement with fakes
     "vaultdb/raft/protocol.py",
@@ -36,16 +48,29 @@ LEFT_OUT = shutil.ignore_patterns(".*", "build", "dist", "data*", "__pycache__",
 """The files at the top level of a checkout that are not copied."""
 
 
+def modules() -> list[str]:
+    """Return the source files that are compiled, relative to the checkout, which must be the current directory."""
+    paths = [Path("vaultdb", name) for name in COMPILED]
+    found = {str(one) for path in paths for one in (path.rglob("*.py") if path.is_dir() else [f"{path}.py"])}
+    return [path for path in sorted(found.difference(SOURCES)) if not path.endswith("__init__.py")]
+
+
 def extensions() -> list[Any]:
     """Return the extension modules for setuptools. Raise ImportError if mypy is not installed."""
     from mypyc.build import mypycify
 
-    found = {str(path) for folder in COMPILED for path in Path("vaultdb", folder).rglob("*.py")}
-    modules = [path for path in sorted(found.difference(SOURCES)) if not path.endswith("__init__.py")]
     compiled: list[Any] = mypycify(
-        ["--ignore-missing-imports", *modules], opt_level="1", debug_level="0", multi_file=True
+        ["--ignore-missing-imports", *modules()], opt_level="1", debug_level="0", multi_file=True
     )
+    _correct_slices(Path("build", "bytes_ops.c"))
     return compiled
+
+
+def _correct_slices(runtime: Path) -> None:
+    """In mypyc 2.4, a slice of bytes whose start is after its end raises SystemError. It must be empty."""
+    code = runtime.read_text(encoding="utf-8")
+    corrected = code.replace("slice_len = endn - startn;", "slice_len = endn > startn ? endn - startn : 0;")
+    runtime.write_text(corrected, encoding="utf-8")
 
 
 def main(directory: Path) -> None:
@@ -55,7 +80,7 @@ def main(directory: Path) -> None:
     (directory / ".venv").symlink_to(ROOT / ".venv")
     commit = subprocess.check_output([sys.executable, "-I", ROOT / "vaultdb" / "cli" / "commit.py"])
     (directory / "vaultdb" / "cli" / "commit.txt").write_bytes(commit)
-    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace", f"--parallel={os.cpu_count() or 1}"]
+    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
     done = subprocess.run(command, cwd=directory, env={**os.environ, "VAULTDB_COMPILED": "1"}, capture_output=True)
     if done.returncode:
         sys.exit((done.stdout + done.stderr).decode(errors="replace"))

@@ -30,7 +30,7 @@ LONG_MS = 600_000
 @pytest.fixture(autouse=True)
 def _long_grace_periods(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_listener, "_SHUTDOWN_GRACE_S", PATIENCE_S)
-    monkeypatch.setattr("vaultdb.api.http.server.state.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
+    monkeypatch.setattr("vaultdb.api.http.server.state.SHUTDOWN_GRACE_MS", int(1_000 * PATIENCE_S))
 
 
 def connected(port: int) -> socket.socket:

@@ -119,6 +119,7 @@ def test_a_failed_scorecard_counts_as_measured_if_it_wrote_a_result(
     assert (NEW in page.read_text(encoding="utf-8")) == has_result
 
 
+@pytest.mark.sources
 def test_the_conditions_name_the_release_and_can_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish, "sync_p50_ms", lambda: 0.25)
     assert f"{__version__}, source build" in publish.conditions(ROOT)

@@ -148,6 +148,7 @@ NAMES = [str(number) for number in range(1, 10_001)]
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
+@pytest.mark.sources
 def test_a_long_part_can_be_interrupted_throughout(monkeypatch, kind, elements):
     """A stretch of work between two checkpoints is measured in function calls."""
     stretches, checkpoint, import_part = [0], PageLoader.checkpoint, importing._import_part

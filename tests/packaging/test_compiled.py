@@ -1,51 +1,105 @@
-"""The tests pass on the compiled build (packaging/compiled.py), except for those that patch the compiled modules."""
+"""The compiled build (packaging/compiled.py) behaves like the source."""
 
 from __future__ import annotations
 
+import ast
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
 import sysconfig
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-HEADER = Path(sysconfig.get_path("include"), "Python.h")
-pytestmark = [
-    pytest.mark.system,
-    pytest.mark.long,
-    pytest.mark.timeout(7200),  # it can take half an hour on a busy machine
-    pytest.mark.skipif(shutil.which("cc") is None or not HEADER.exists(), reason="needs gcc and Python's headers"),
-]
+from bench.chaos.cluster import missing_requirement
 
 PROJECT = Path(__file__).parents[2]
-SUITES = [
-    ["tests/wire", "tests/consensus", "tests/system/test_five_nodes.py"],
-    ["tests/raft", "tests/kv", "tests/storage"],
+SCRIPT = PROJECT / "packaging" / "compiled.py"
+EAGER_CONSUMERS = {
+    *("accumulate", "all", "any", "deque", "dict", "extend", "extendleft", "fromkeys", "frozenset", "join", "list"),
+    *("max", "min", "next", "set", "sorted", "sum", "tuple", "update"),
+}
+"""Functions that use a whole generator expression at once, or for which mypyc has a translation that stops early."""
+COUNTS = [
+    "tests/api/test_fast_paths.py",
+    "tests/api/gateway/test_gateway.py::test_writes_of_one_loop_iteration_share_a_message",
+    "tests/api/gateway/test_gateway.py::test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached",
+    "tests/api/gateway/test_leased_reads.py::test_reads_send_no_requests_while_the_lease_is_valid",
+    "tests/api/resp/test_dispatcher.py::test_pipelined_writes_share_one_message",
+    "tests/api/resp/test_dispatcher.py::test_concurrent_read_modify_write_commands_share_messages",
+    "tests/api/resp/test_merging.py::test_a_pipeline_of_hash_commands_is_one_commit",
+    "tests/api/resp/test_prefetch.py::test_a_pipeline_fetches_its_pages_in_batches",
+    "tests/api/resp/test_prefetch.py::test_a_real_node_reads_pages_from_shared_memory",
+    "tests/storage/db/test_cache.py::test_what_was_written_or_read_before_touches_no_rocksdb",
 ]
-"""The tests of the compiled modules and of a whole cluster. The lists run in parallel, so only the first may use
-ports.
-"""
+"""The tests that show by a count that a cache or fast path is in use. They must never be left out."""
+
+needs_build = pytest.mark.timeout(7200)
 
 
-def test_the_suite_passes_with_compiled_modules(tmp_path: Path) -> None:
+def test_the_compiled_modules_avoid_what_mypyc_changes_silently(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once compiled, `cached_property` caches nothing, and a generator expression becomes a list. That matters if
+    it is passed to other code, which may stop early to bound its memory.
+    """
+    monkeypatch.chdir(PROJECT)
+    found = []
+    for path in runpy.run_path(str(SCRIPT))["modules"]():
+        for node in ast.walk(ast.parse(Path(path).read_bytes())):
+            name = ast.unparse(node.func).rpartition(".")[2] if isinstance(node, ast.Call) else ""
+            if isinstance(node, ast.Return | ast.Call) and name not in EAGER_CONSUMERS:
+                lazy = [child for child in ast.iter_child_nodes(node) if isinstance(child, ast.GeneratorExp)]
+                found += [f"{path}:{child.lineno}: use a list, `map` or a generator function" for child in lazy]
+            is_super_call = isinstance(node, ast.Call) and ast.unparse(node.func).startswith("super().")
+            if is_super_call and ast.Starred in map(type, node.args):
+                found.append(f"{path}:{node.lineno}: mypyc does not unpack the arguments of this call")
+            if isinstance(node, ast.alias) and node.name == "cached_property":
+                found.append(f"{path}: cached_property")
+    assert found == []
+
+
+@pytest.fixture(scope="module")
+def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The C code is built without optimization, which would take most of the time and test only the C compiler."""
-    copy, compiler = tmp_path / "compiled", tmp_path / "cc"
+    if shutil.which("cc") is None or not Path(sysconfig.get_path("include"), "Python.h").exists():
+        pytest.skip("NOT TESTED: needs gcc and Python's headers")
+    directory = tmp_path_factory.mktemp("compiled")
+    copy, compiler = directory / "compiled", directory / "cc"
     compiler.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
     compiler.chmod(0o755)
-    build = [sys.executable, str(PROJECT / "packaging" / "compiled.py"), str(copy)]
-    subprocess.run(build, env={**os.environ, "CC": str(compiler)}, check=True)
-    version = subprocess.check_output([sys.executable, "launcher.py", "--version"], cwd=copy, text=True)
-    assert re.search(r" \(([0-9a-f]{7,}(-dirty)?, )?compiled\)$", version)
+    subprocess.run([sys.executable, SCRIPT, copy], env={**os.environ, "CC": str(compiler)}, check=True)
+    assert re.search(r" \(([0-9a-f]{7,}(-dirty)?, )?compiled\)$", run_in(copy, "launcher.py", "--version"))
+    return copy
 
-    def run_tests(paths: list[str]) -> None:
-        selection = "(not long or repetition) and not sources"
-        command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", selection]
-        done = subprocess.run([*command, *paths], cwd=copy, capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout[-8_000:]
 
-    with ThreadPoolExecutor(len(SUITES)) as pool:
-        list(pool.map(run_tests, SUITES))
+def run_in(build: Path, *arguments: str) -> str:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    done = subprocess.run([sys.executable, *arguments], cwd=build, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-8_000:]
+    return done.stdout
+
+
+@pytest.mark.system
+@pytest.mark.long
+@needs_build
+@pytest.mark.parametrize(
+    "selection",
+    [
+        pytest.param(["-n", "2", "--dist", "loadfile", "-m", "not long and not sources"], id="quick"),
+        pytest.param(["-m", "long and not sources", "tests/model"], id="model"),
+        pytest.param(COUNTS, id="counts"),
+    ],
+)
+def test_the_tests_pass_on_the_compiled_build(build: Path, selection: list[str]) -> None:
+    run_in(build, "-m", "pytest", "-q", "-p", "no:cacheprovider", *selection)
+
+
+@pytest.mark.system
+@pytest.mark.long
+@needs_build
+def test_the_compiled_build_survives_chaos(build: Path) -> None:
+    if reason := missing_requirement():
+        pytest.skip(f"NOT TESTED: {reason}")
+    run_in(build, "-m", "bench", "chaos", "--minutes", "1.5")

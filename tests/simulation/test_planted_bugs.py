@@ -11,6 +11,8 @@ from tests.simulation.bugs.finding import find
 from tests.simulation.bugs.planting import BUGS, planted
 from tests.simulation.runner import quiet
 
+pytestmark = pytest.mark.sources  # The simulation subclasses RaftNode.
+
 
 @pytest.fixture(autouse=True)
 def _quiet() -> Iterator[None]:

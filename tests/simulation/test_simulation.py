@@ -24,6 +24,8 @@ from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
 from vaultdb.consensus.status import consensus_status
 
+pytestmark = pytest.mark.sources  # The simulation subclasses RaftNode.
+
 
 @pytest.fixture(autouse=True)
 def _quiet() -> Iterator[None]:
@@ -67,7 +69,6 @@ def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: i
     assert figures["undecided_keys"] == 0
 
 
-@pytest.mark.sources
 @pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 6, marks=pytest.mark.long)])
 def test_the_real_read_path_is_linearizable_and_prompt(first: int, seeds: int) -> None:
     figures = Counter[str]()
@@ -78,7 +79,6 @@ def test_the_real_read_path_is_linearizable_and_prompt(first: int, seeds: int) -
 
 
 @pytest.mark.long
-@pytest.mark.sources
 def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Group commit normally never waits here, because the driver's work takes no simulated time. This test makes it
     wait for as long as possible, and with as few as two origins.
@@ -105,7 +105,6 @@ def test_collected_writes_keep_their_order_under_faults(first: int, seeds: int) 
     assert collected > 20 * seeds
 
 
-@pytest.mark.sources
 @pytest.mark.repeats("seed", quick=1)
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_real_logs_survive_faults_and_a_bare_majority_serves(
@@ -222,7 +221,6 @@ def test_spares_and_priorities_keep_their_rules_under_faults(first: int, seeds: 
 
 
 @pytest.mark.long
-@pytest.mark.sources
 @pytest.mark.parametrize(
     ("name", "bug", "violation"),
     [
@@ -247,7 +245,6 @@ def test_wrong_names_and_broken_links_violate_no_promise(first: int, seeds: int)
 
 
 @pytest.mark.long
-@pytest.mark.sources
 @pytest.mark.parametrize(
     ("name", "violation"),
     [("weakens", "although the links"), ("check_transfer", "cannot reach"), ("unreached_voters", "cannot reach")],

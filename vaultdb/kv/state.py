@@ -130,8 +130,9 @@ class ReplicatedState:
         return bool(self.existing(keys))
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
-        """Return an iterator over the (deadline, lease) of each key, with None for a missing key."""
-        return (None if found is None else binding_of(found) for found in self.iter_values(keys))
+        """Yield the (deadline, lease) of each key, with None for a missing key."""
+        for found in self.iter_values(keys):
+            yield None if found is None else binding_of(found)
 
     def iter_values(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
         """Yield the value of each key, or None, while holding only a few values in memory."""

@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from tests.api.resp.page_cache import forget_pages
 from vaultdb import limits
 from vaultdb.api.resp.commands import COMMANDS, lookup_command
 from vaultdb.api.resp.datatypes import access
@@ -135,7 +136,7 @@ class World:
         request, buffer = self.request(line, self.count // 2), self.buffer(self.stored if is_stored else Keys())
         for key in () if is_stored else self.changed.keys() & request:
             buffer.put_collection(key, self.changed[key])
-        pages.CACHE.__init__()
+        forget_pages()
 
         def trace(_, event, __):
             self.lines += event == "line"
@@ -249,7 +250,7 @@ def test_a_reply_is_refused_as_soon_as_it_is_too_large(monkeypatch, line):
     monkeypatch.setattr(limits, "REDIS_ANSWER_BYTES_MAX", 50_000)
     leaves = []
     monkeypatch.setattr(tree_pages, "elements_bytes", counting(tree_pages.elements_bytes, leaves))
-    pages.CACHE.__init__()
+    forget_pages()
     with pytest.raises(LimitExceeded, match="the reply would exceed"):
         execute(data.buffer(data.stored), data.request(line, 0))
     assert 0 < len(leaves) < 8, "each leaf that is decoded is measured once"

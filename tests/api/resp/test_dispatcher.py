@@ -357,6 +357,7 @@ def test_pipelines_do_not_hold_up_others(monkeypatch: pytest.MonkeyPatch) -> Non
     scenario(run)
 
 
+@pytest.mark.sources
 def test_a_bug_in_deferred_parsing_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the exception reaches the event loop, which stops the process."""
 

@@ -8,6 +8,7 @@ import pytest
 from bench.chaos.page_owners import page_faults
 from tests.api.node import LoopNode
 from tests.api.resp.node import Connection
+from tests.api.resp.page_cache import forget_pages
 from tests.api.resp.wire import encoded, replies_of
 from tests.btree.store import use_tiny_pages
 from vaultdb import limits
@@ -35,7 +36,7 @@ class Port(Connection):
         return (await self.ask_all(request))[0]
 
     async def ask_all(self, *requests):
-        pages.CACHE.__init__()
+        forget_pages()
         self.client.received = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in requests))
         async with asyncio.timeout(120):
@@ -71,7 +72,7 @@ class Port(Connection):
         buffer = TxnBuffer({request[1]: self.engine.read(request[1:2])[0]}, 0, 0, NEWEST.commands, loader)
         lookup_command(request).execute(request[1:], buffer)
         self.node.backends.write(buffer.commit_command())
-        pages.CACHE.__init__()
+        forget_pages()
 
 
 @pytest.fixture
@@ -304,6 +305,7 @@ async def test_a_change_beyond_a_limit_changes_nothing(port, monkeypatch):
 
 @pytest.mark.parametrize("line", ["COPY s {}", "SUNIONSTORE {} s"])
 @with_list
+@pytest.mark.sources
 async def test_a_transaction_stops_building_collections_at_the_limit(port, monkeypatch, line):
     await port.ask("SADD", "s", *[item * 14 for item in ITEMS[:10]])
     for name in ("COMMAND_BYTES_MAX", "COLLECTION_CHANGE_BYTES_MAX"):

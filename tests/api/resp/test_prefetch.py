@@ -10,6 +10,7 @@ import redis
 
 from tests.api.resp import test_pages
 from tests.api.resp.node import Connection
+from tests.api.resp.page_cache import forget_pages
 from tests.api.resp.test_pages import Port
 from tests.api.resp.wire import encoded, replies_of
 from vaultdb import limits
@@ -102,7 +103,7 @@ async def test_the_writes_of_many_connections_fetch_their_pages_together(port):
     await port.create("zset")
     port.connections.connections_max = 100
     others = [Connection(connections=port.connections) for _ in range(64)]
-    pages.CACHE.__init__()
+    forget_pages()
     port.round_trips = port.fetched = 0
     for other, member in zip(others, SCATTERED, strict=False):
         other.protocol.data_received(encoded(*request_of("ZADD zset CH S M", member)))

@@ -96,6 +96,7 @@ def test_a_leader_that_must_go_chooses_the_voter_with_the_best_links(start, reas
     assert leader_after(cluster, 2_000) == 5
 
 
+@pytest.mark.sources
 def test_a_leader_that_keeps_restarting_stays_if_it_alone_reaches_all_voters(start):
     cluster = start(VOTER, VOTER, VOTER)
     cluster.break_links((1, 2))

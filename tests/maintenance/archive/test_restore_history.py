@@ -79,6 +79,7 @@ def test_a_base_that_was_taken_while_a_rule_started_is_the_last_resort(
     assert restored_values(cluster) == [6, 5]
 
 
+@pytest.mark.sources
 def test_the_check_finds_a_rule_that_the_replay_did_not_start(
     cluster: ArchivedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -232,7 +232,8 @@ def _finish_response(response: flask.Response) -> flask.Response:
     if "audit_entry" in noted:
         g.audit_entry.status = response.status_code
     if (call := current_call()) is not None and rule is not None:
-        call.request.route, call.request.key = openapi.path_of(rule), noted.get("key", b"")
+        key = noted.get("key")  # An extension may use that name for something else.
+        call.request.route, call.request.key = openapi.path_of(rule), key if isinstance(key, bytes) else b""
     return response
 
 

@@ -308,7 +308,7 @@ class CommandDispatcher:
         elif len(calls) > 1 and may_succeed_in_parts(outcome):
             self._merge_limit.on_refusal(len(calls))
             self._load.write_requests -= sum([call.writes for call in calls])
-            self.waiting.extendleft([list(call.request) for call in reversed(calls)])
+            self.waiting.extendleft([list(call.request) for call in calls[::-1]])
             self._requeued += len(calls) if self._monitors else 0
             self._resume()
         else:

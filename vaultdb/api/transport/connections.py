@@ -43,6 +43,10 @@ class ConnectionSet(Generic[C]):
         """Whether the server is stopping. Each connection is then closed after its newest request."""
         self._all_closed = asyncio.Event()
 
+    def __call__(self) -> C:
+        """Create a connection, as asyncio's protocol factory."""
+        raise NotImplementedError  # If only subclasses had this method, mypyc would give them another memory layout.
+
     def deadline_ns(self) -> int:
         return monotonic_ns() + self.timeout_ms * NS_PER_MS
 

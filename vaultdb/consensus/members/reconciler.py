@@ -102,4 +102,4 @@ class RosterReconciler:
         cluster starts with these versions.
         """
         programs = map(self._admission.peer_versions.get, self._raft.membership.nodes)
-        return versions.oldest_of(program.newest for program in programs if program is not None)
+        return versions.oldest_of([program.newest for program in programs if program is not None])

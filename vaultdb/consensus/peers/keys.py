@@ -115,7 +115,7 @@ class PeerKeys:
         names = {name: node for node, name in self._names.items()}
         names |= {member.name: node for roster in self._rosters for node, member in roster.members.items()}
         for name, keys in self._file_keys.items():
-            self._trust(name, names.get(name), (key for key in keys if not self._is_retired(encode_key(key))))
+            self._trust(name, names.get(name), [key for key in keys if not self._is_retired(encode_key(key))])
         for roster in self._rosters:
             for node, member in roster.members.items():
                 self._trust(member.name, node, map(_decode_key, member.keys))

@@ -231,9 +231,9 @@ class DiffSearch:
         known = self._known.states
         for revision, _, key, value, author, is_bound, is_marked in changes:
             states = self._states.get(key)
-            state: KeyState = None if value is None else stored_value(value, revision, is_marked)
-            if value is ERASED:
-                state = self._current
+            state: KeyState = self._current if value is ERASED else None
+            if value is not None and value is not ERASED:
+                state = stored_value(value, revision, is_marked)
             if revision <= self._revision:
                 if states is None or type(states.before) is not int or key in self._erased:
                     continue

@@ -23,9 +23,10 @@ def read_pages(request: ipc.ReadPages, store: CachedStore, scans: ScanScheduler,
         return reply
     reply.view, view = scans.view_with_pages(request.view, now_ns)
     if view is not None and request.are_keys:
-        reply.found = [stored and decode(stored) for stored in _leading(view.get(DATA + key) for key in request.names)]
+        names = [DATA + key for key in request.names]
+        reply.found = [stored and decode(stored) for stored in _leading(map(view.get, names))]
     elif view is not None:
-        reply.found = _leading(view.get(rows.page(address)) for address in request.names)
+        reply.found = _leading(map(view.get, map(rows.page, request.names)))
     return reply
 
 

@@ -8,6 +8,7 @@ import weakref
 from typing import Any, cast
 
 import hiredis
+import pytest
 
 from tests.api.conversation import MemoryTransport
 from tests.api.ranges import RangeNode, settle, with_range_node
@@ -239,6 +240,7 @@ async def test_a_slow_reader_may_have_the_latest_only(node: RangeNode) -> None:
 
 
 @with_range_node
+@pytest.mark.sources
 async def test_authors_are_included_only_on_request(node: RangeNode) -> None:
     """Both watches cover the same range, and must not share their encoded events."""
     for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
@@ -263,6 +265,7 @@ async def test_authors_are_included_only_on_request(node: RangeNode) -> None:
 
 
 @with_range_node
+@pytest.mark.sources
 async def test_a_cancelled_watch_is_freed_without_the_garbage_collector(node: RangeNode) -> None:
     client = Reader(node)
     await client.ask("VAULT.WATCH", "w")

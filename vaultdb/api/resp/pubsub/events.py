@@ -9,11 +9,10 @@ scope is also the beginning of its channel, so no token can forge the events of 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import starmap, takewhile
-from typing import Any
 
 import msgspec
 
@@ -22,11 +21,12 @@ from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.plans import CommandPlan
 from vaultdb.api.resp.replies import Reply
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
+from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.api.resp.txn.staging import checked_commit
 from vaultdb.btree.collection import Collection
 from vaultdb.errors import TooLarge
 from vaultdb.kv import commands
-from vaultdb.kv.store import is_collection
+from vaultdb.kv.store import Versioned, is_collection
 from vaultdb.wire.codec import pack
 
 Event = tuple[bytes, str]
@@ -58,9 +58,17 @@ _ENTRIES, _CONSUMERS = 0, 2
 class NotifyingBuffer(TxnBuffer):
     """A buffer that collects the events of its commands, and adds their records to its commit."""
 
-    def __init__(self, scopes: Sequence[bytes], *arguments: Any) -> None:
+    def __init__(
+        self,
+        scopes: Sequence[bytes],
+        found: Mapping[bytes, Versioned | None],
+        wall_ms: int,
+        log_ms: int | None,
+        commands_version: int,
+        loader: PageLoader | None,
+    ) -> None:
         """`scopes` are the key prefixes that the client may write. The other arguments are those of TxnBuffer."""
-        super().__init__(*arguments)
+        super().__init__(found, wall_ms, log_ms, commands_version, loader)
         self._scopes = [scope for scope in scopes if len(scope) <= _SCOPE_BYTES_MAX]
         self._events: list[Event] = []
         self._touched: dict[bytes, Collection | None] | None = None
