@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
@@ -12,15 +11,6 @@ from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend, ServiceFr
 from tests.api.node import close_nodes
 from tests.api.server import ApiServer
 from tests.certificates import made_certificates
-
-
-class ServerFrontend:
-    """Adapts a real api process to the `Frontend` interface."""
-
-    def __init__(self, server: ApiServer) -> None:
-        assert server.siblings is not None
-        self.backends = server.siblings.backends
-        self.request = server.request
 
 
 @pytest.fixture(autouse=True)
@@ -53,22 +43,17 @@ def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
 @pytest.fixture
 def backends(server: ApiServer) -> Iterator[Backends]:
     """The shared server's store, initially empty. The server must still be alive after the test."""
-    assert server.siblings is not None
-    server.siblings.backends.reset()
-    yield server.siblings.backends
+    server.backends.reset()
+    yield server.backends
     assert server.request("GET", "/health/live").status == 200, "the server did not survive"
 
 
-def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
-    if name == "flask":
-        return FlaskFrontend()
-    if name == "service":
-        return ServiceFrontend()
-    if name == "http":
-        return HttpFrontend()
-    frontend = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
-    frontend.backends.reset()
-    return frontend
+def _frontend(request: pytest.FixtureRequest) -> Frontend:
+    if request.param in ("server", "tls"):
+        server: ApiServer = request.getfixturevalue("server" if request.param == "server" else "tls_server")
+        server.backends.reset()
+        return server
+    return {"flask": FlaskFrontend, "service": ServiceFrontend, "http": HttpFrontend}[request.param]()
 
 
 FRONTENDS = [
@@ -83,12 +68,10 @@ FRONTENDS = [
 @pytest.fixture(params=FRONTENDS)
 def frontend(request: pytest.FixtureRequest) -> Frontend:
     """Each front end of the HTTP API in turn, over an empty store."""
-    found: Frontend = _frontend(request.param, request)
-    return found
+    return _frontend(request)
 
 
 @pytest.fixture(params=["flask", "http", "service"])
 def fake_frontend(request: pytest.FixtureRequest) -> Frontend:
     """Each of the in-process front ends in turn, over an empty store."""
-    found: Frontend = _frontend(request.param, request)
-    return found
+    return _frontend(request)

@@ -1,12 +1,15 @@
-"""One HTTP connection of a node, with its client in memory."""
+"""Connections whose client is in memory, an HTTP client that uses them, and ways to let the event loop run."""
 
 from __future__ import annotations
 
 import asyncio
-import io
-from collections.abc import Callable
-from typing import Any, Self
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple, Self
 
+import httptools
+
+from tests.processes import PATIENCE_S
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server.connections import HttpConnections
@@ -14,8 +17,38 @@ from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.config import ApiSettings
 
 _LONG_MS = 600_000
-READ_BYTES = 200_000
-"""The approximate number of bytes that a connection receives at once."""
+
+
+class Reply(NamedTuple):
+    """An HTTP response, with header names in lower case."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    @property
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    @property
+    def stable_headers(self) -> dict[str, str]:
+        """The headers, except those that depend on the server or the connection."""
+        return {n: v for n, v in self.headers.items() if n not in ("date", "connection", "transfer-encoding")}
+
+
+def encode_request(line: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> bytes:
+    """`line` is the method and the target, such as "GET /status"."""
+    fields = {"Host": "localhost", **(headers or {})}
+    if "Transfer-Encoding" in fields:
+        body = (b"%x\r\n%b\r\n" % (len(body), body) if body else b"") + b"0\r\n\r\n"
+    elif body:
+        fields.setdefault("Content-Length", str(len(body)))
+    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return f"{line} HTTP/1.1\r\n{head}\r\n".encode("latin-1") + body
+
+
+def statuses(received: bytes) -> list[int]:
+    return [int(part[:3]) for part in received.split(b"HTTP/1.1 ")[1:]]
 
 
 class MemoryTransport(asyncio.Transport):
@@ -28,7 +61,6 @@ class MemoryTransport(asyncio.Transport):
         """Whether the server has closed or half-closed the connection."""
         self.is_read = True
         self.ended = asyncio.Event()
-        self.socket: Any = _Socket(self)
         self.connection: Any = None
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -60,23 +92,7 @@ class MemoryTransport(asyncio.Transport):
 
     @property
     def statuses(self) -> list[int]:
-        return [int(part[:3]) for part in self.received.split(b"HTTP/1.1 ")[1:]]
-
-
-class _Socket:
-    """The part of a socket that http.client needs."""
-
-    def __init__(self, client: MemoryTransport) -> None:
-        self.sent = b""
-        self._client = client
-
-    def sendall(self, data: bytes) -> None:
-        self.sent += data
-
-    def makefile(self, _mode: str) -> io.BytesIO:
-        return io.BytesIO(self._client.received)
-
-    def close(self) -> None: ...
+        return statuses(self.received)
 
 
 class SlowTransport(MemoryTransport):
@@ -131,7 +147,73 @@ class MemoryConnection:
             self.connection.connection_lost(None)
 
 
-async def turns() -> None:
+class _ParsingTransport(MemoryTransport):
+    def __init__(self) -> None:
+        super().__init__()
+        self.replies: asyncio.Queue[Reply] = asyncio.Queue()
+        self.is_head = False
+        self._parser = httptools.HttpResponseParser(self)
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        super().write(data)
+        self._parser.feed_data(data)
+
+    def on_message_begin(self) -> None:
+        self._headers: dict[str, str] = {}
+        self._body = bytearray()
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._headers[name.decode().lower()] = value.decode("latin-1")
+
+    def on_headers_complete(self) -> None:
+        if self.is_head:
+            self.on_message_complete()
+
+    def on_body(self, data: bytes) -> None:
+        self._body += data
+
+    def on_message_complete(self) -> None:
+        if (status := self._parser.get_status_code()) != 100:
+            self.replies.put_nowait(Reply(status, self._headers, bytes(self._body)))
+
+
+class HttpClient(MemoryConnection):
+    """A connection that parses the responses. `ask` adds `headers` to its requests."""
+
+    client: _ParsingTransport
+
+    def __init__(self, connections: HttpConnections, headers: Mapping[str, str] | None = None) -> None:
+        super().__init__(connections.handle, client=_ParsingTransport(), connections=connections)
+        self.headers = headers
+
+    async def exchange(self, *parts: bytes) -> Reply:
+        """Send the parts of one request separately, and wait for the response."""
+        self.client.is_head = parts[0].startswith(b"HEAD ")
+        for part in parts:
+            if not self.client.is_closed:
+                self.send(part)
+                await turns(10)
+        return await asyncio.wait_for(self.client.replies.get(), PATIENCE_S)
+
+    async def ask(self, method: str, target: str, body: object = "") -> tuple[int, Any]:
+        """Return the status and the JSON of the response, or (0, None) if there is none yet."""
+        text = body if isinstance(body, str) else json.dumps(body)
+        self.client.received, self.client.replies = b"", asyncio.Queue()
+        self.send(encode_request(f"{method} {target}", self.headers, text.encode()))
+        await turns()
+        if self.client.replies.empty():
+            return 0, None
+        reply = self.client.replies.get_nowait()
+        return reply.status, reply.json
+
+
+async def turns(count: int = 40) -> None:
     """Let the event loop run everything that is ready."""
-    for _ in range(10):
+    for _ in range(count):
         await asyncio.sleep(0)
+
+
+async def until(condition: Callable[[], object], pause_s: float = 0.0) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition():
+            await asyncio.sleep(pause_s)

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import io
-import json
 from collections.abc import Mapping
-from typing import Any, NamedTuple, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 from unittest import mock
 from urllib.parse import unquote_to_bytes
+from wsgiref.util import setup_testing_defaults
 
 from werkzeug.routing import Rule
 
 from tests.api.backends import Backends
-from tests.api.conversation import READ_BYTES, MemoryConnection, MemoryTransport, turns
+from tests.api.conversation import HttpClient, MemoryConnection, Reply, encode_request, turns
 from tests.api.node import LoopNode
-from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import ADMIN_OPERATIONS, AdminRequest, RangePlan, TokenPlan, create_app
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.app import default_app
@@ -26,25 +24,12 @@ from vaultdb.api.http.operations import batches
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.results import WriteResult
+from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
 
-
-class Reply(NamedTuple):
-    """An HTTP response, with header names in lower case."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-    @property
-    def json(self) -> Any:
-        return json.loads(self.body)
-
-    @property
-    def stable_headers(self) -> dict[str, str]:
-        """The headers, except those that depend on the server or the connection."""
-        return {n: v for n, v in self.headers.items() if n not in ("date", "connection", "transfer-encoding")}
+_READ_BYTES = 200_000
+"""The approximate number of bytes that a connection receives at once."""
 
 
 class Frontend(Protocol):
@@ -90,50 +75,6 @@ def handler_of(node: Any, counters: ApiCounters | None = None, *, fast_path: boo
     return (FastPathHandler if fast_path else HttpHandler)(node, default_app(), counters or ApiCounters())
 
 
-def call_wsgi(
-    app: Any,
-    method: str,
-    target: str,
-    headers: Mapping[str, str] | None,
-    body: bytes = b"",
-    environ: Mapping[str, Any] | None = None,
-) -> tuple[int, dict[str, str], Any]:
-    """Call `app` as a WSGI server would, and return the status, the headers and the unread body."""
-    path, _, query = target.partition("?")
-    full: dict[str, Any] = {
-        "REQUEST_METHOD": method,
-        "SCRIPT_NAME": "",
-        "PATH_INFO": unquote_to_bytes(path).decode("latin-1"),
-        "QUERY_STRING": query,
-        "SERVER_NAME": "127.0.0.1",
-        "SERVER_PORT": "80",
-        "SERVER_PROTOCOL": "HTTP/1.1",
-        "wsgi.version": (1, 0),
-        "wsgi.url_scheme": "http",
-        "wsgi.input": io.BytesIO(body),
-        "wsgi.errors": io.StringIO(),
-        "wsgi.multithread": True,
-        "wsgi.multiprocess": False,
-        "wsgi.run_once": False,
-    }
-    if body:
-        full["CONTENT_LENGTH"] = str(len(body))
-    for name, value in (headers or {}).items():
-        if name.lower() in ("content-length", "content-type"):
-            full[name.upper().replace("-", "_")] = value
-        else:
-            full["HTTP_" + name.upper().replace("-", "_")] = value
-    full.update(environ or {})
-    started: list[Any] = []
-
-    def start_response(status: str, fields: list[tuple[str, str]], _exc_info: Any = None) -> Any:
-        started[:] = [int(status.split()[0]), {name.lower(): value for name, value in fields}]
-        return None
-
-    chunks = app(full, start_response)
-    return started[0], started[1], chunks
-
-
 class ServiceFrontend:
     """`flask_app.create_app`, called as by another WSGI server."""
 
@@ -151,8 +92,24 @@ class ServiceFrontend:
         body: bytes = b"",
         environ: Mapping[str, Any] | None = None,
     ) -> Reply:
-        status, fields, chunks = call_wsgi(self.app, method, target, headers, body, environ)
-        return Reply(status, fields, b"".join(chunks))
+        path, _, query = target.partition("?")
+        full: dict[str, Any] = {
+            "REQUEST_METHOD": method,
+            "SCRIPT_NAME": "",
+            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"),
+            "QUERY_STRING": query,
+            "SERVER_PROTOCOL": "HTTP/1.1",
+            "wsgi.input": io.BytesIO(body),
+            **({"CONTENT_LENGTH": str(len(body))} if body else {}),
+        }
+        setup_testing_defaults(full)
+        for name, value in (headers or {}).items():
+            prefix = "" if name.lower() in ("content-length", "content-type") else "HTTP_"
+            full[prefix + name.upper().replace("-", "_")] = value
+        started: list[Any] = []
+        content = b"".join(self.app(full | {**(environ or {})}, lambda *arguments: started.append(arguments)))
+        status, fields, *_ = started[-1]
+        return Reply(int(status.split()[0]), {name.lower(): value for name, value in fields}, content)
 
 
 class HttpFrontend:
@@ -167,14 +124,14 @@ class HttpFrontend:
         self.handler = handler_of(node, self.counters, fast_path=self.fast_path)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:
-        client = MemoryTransport()
-        sender = http.client.HTTPConnection("127.0.0.1")
-        sender.sock = client.socket
-        sender.request(method, target, body or None, {**(headers or {}), "Connection": "close"})
-        asyncio.run(self._exchange(client))
-        response = sender.getresponse()
-        fields = {name.lower(): value for name, value in response.getheaders()}
-        return Reply(response.status, fields, response.read())
+        data = encode_request(f"{method} {target}", {"Host": "127.0.0.1", **(headers or {})}, body)
+        parts = [data[begin : begin + _READ_BYTES] for begin in range(0, len(data), _READ_BYTES)]
+
+        async def exchange() -> Reply:
+            with HttpClient(self.handler.connections(ApiSettings())) as client:
+                return await client.exchange(*parts)
+
+        return asyncio.run(exchange())
 
     def send_part(self, request: bytes) -> bytes:
         """Send an incomplete request, disconnect, and return what the server has sent."""
@@ -186,13 +143,6 @@ class HttpFrontend:
                 return conversation.client.received
 
         return asyncio.run(send())
-
-    async def _exchange(self, client: MemoryTransport) -> None:
-        with MemoryConnection(self.handler.handle, self.counters, client) as conversation:
-            for begin in range(0, len(client.socket.sent), READ_BYTES):
-                if not client.is_closed:
-                    conversation.send(client.socket.sent[begin : begin + READ_BYTES])
-            await asyncio.wait_for(client.ended.wait(), PATIENCE_S)
 
 
 class FlaskFrontend(HttpFrontend):

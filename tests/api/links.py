@@ -69,20 +69,16 @@ class ScriptedLink:
 
 
 class ScriptedNode:
-    """A gateway between two scripted links."""
+    """A gateway between two scripted links. Create it in a running event loop. `options` are the gateway's."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, consensus: ScriptedLink | None = None, storage: ScriptedLink | None = None, **options: Any
+    ) -> None:
         self._began_ns = monotonic_ns()
-        self.consensus, self.storage = ScriptedLink(), ScriptedLink()
+        self.consensus, self.storage = links = consensus or ScriptedLink(), storage or ScriptedLink()
         self.counters = ApiCounters()
-        self.gateway = Gateway(
-            asyncio.get_running_loop(),
-            self.consensus,
-            self.storage,
-            SETTINGS,
-            instance_id=ME,
-            counters=self.counters,
-        )
+        loop = asyncio.get_running_loop()
+        self.gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=self.counters, **options)
 
     def write(self, key: bytes = b"k", value: bytes = b"v", *, queued: bool = False) -> asyncio.Future[WriteResult]:
         return write(self.gateway, commands.put([(key, value)]), queued=queued)
@@ -124,6 +120,12 @@ def scripted(test: Callable[[ScriptedNode], Coroutine[Any, Any, None]]) -> Calla
         await test(node)
         figures = node.gateway.stats()
         assert set(figures.values()) == {0}, f"left behind: {figures}"
+
+    return as_test(run, test)
+
+
+def as_test(run: Callable[[], Coroutine[Any, Any, None]], test: Callable[..., object]) -> Callable[[], None]:
+    """Return a function with the name of `test` that runs `run` in a new event loop."""
 
     def wrapper() -> None:
         asyncio.run(run())

@@ -15,6 +15,7 @@ from tests.api.backends import Backends
 from vaultdb.api.gateway.backup import Backup
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields, OnOutcomes, OnValues, ReadValues, WriteOutcome
@@ -23,6 +24,7 @@ from vaultdb.errors import Conflict, Rejected, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.testing.backends import InMemoryLink
 
+SLOW_MS = 3_600_000
 _open_nodes: list[LoopNode] = []
 
 
@@ -65,6 +67,7 @@ class LoopNode(Gateway):
 
     def __init__(self) -> None:
         self.backends = backends = Backends()
+        self.counters = ApiCounters(NodeLoad(SLOW_MS))
         self._queue = _MessageQueue()
         consensus = InMemoryLink(cast(Any, self._queue), backends.on_consensus_message)
         storage = InMemoryLink(cast(Any, self._queue), backends.on_storage_message)
@@ -74,7 +77,7 @@ class LoopNode(Gateway):
             storage,
             ApiSettings(request_timeout_ms=600_000),
             instance_id=1,
-            counters=ApiCounters(),
+            counters=self.counters,
             commands_in_use=lambda: backends.in_use.commands,
         )
         backends.send_from_consensus, backends.send_from_storage = consensus.deliver, storage.deliver
@@ -149,7 +152,7 @@ class LoopNode(Gateway):
         return {"node": "node0"}
 
     async def load(self, may_read: Callable[[bytes], bool] = bool) -> Fields:
-        return {"node": "node0"} | self._counters.load.report(may_read)
+        return {"node": "node0"} | self.counters.load.report(may_read)
 
     async def health(self, token: str) -> Fields:
         return {"serves": True, "findings": [], "token": token}

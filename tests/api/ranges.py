@@ -17,16 +17,14 @@ from typing import Any, NamedTuple, TypeVar
 import pytest
 from msgspec.structs import replace
 
-from tests.api.conversation import MemoryConnection, SlowTransport, turns
-from tests.api.frontends import Reply, handler_of
-from tests.api.links import ME, SETTINGS, ScriptedLink
+from tests.api.conversation import MemoryConnection, Reply, SlowTransport, encode_request, turns
+from tests.api.frontends import handler_of
+from tests.api.links import ScriptedLink, ScriptedNode, as_test
 from tests.processes import PATIENCE_S
 from vaultdb import limits
-from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.config import StorageSettings
 from vaultdb.kv.state import ReplicatedState
-from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 from vaultdb.storage.reads import scans
 from vaultdb.testing.backends import InMemoryStorage
 from vaultdb.wire import ipc
@@ -133,21 +131,19 @@ class ConsensusLink(AnsweringLink):
             self.send(ipc.ReadState, number, self._storage.state.applied_index, self.age_ms)
 
 
-class RangeNode:
-    """A real gateway between the two links. Create it in a running event loop, and close the gateway at the end."""
+class RangeNode(ScriptedNode):
+    """A gateway between the two answering links. Close the gateway at the end."""
+
+    consensus: ConsensusLink
+    storage: StorageLink
 
     def __init__(self) -> None:
-        self.storage = StorageLink()
-        self.consensus = ConsensusLink(self.storage)
-        self.gateway = Gateway(
-            asyncio.get_running_loop(), self.consensus, self.storage, SETTINGS, instance_id=ME, counters=ApiCounters()
-        )
+        storage = StorageLink()
+        super().__init__(ConsensusLink(storage), storage)
 
-    def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
+    def write(self, *pairs: tuple[bytes, bytes | None]) -> int:  # type: ignore[override]
+        """Write one revision directly to storage."""
         return self.storage.write(dict(pairs))
-
-    def later(self, ms: int) -> None:
-        self.gateway.sweep(monotonic_ns() + ms * 1_000_000)
 
 
 async def settle() -> None:
@@ -171,11 +167,7 @@ def with_range_node(
             assert gateway.scans.streams == 0, "a stream was left behind"
             assert not gateway.scans.views.users, f"views left in use: {gateway.scans.views.users}"
 
-    def wrapper() -> None:
-        asyncio.run(run())
-
-    wrapper.__name__, wrapper.__doc__ = test.__name__, test.__doc__
-    return wrapper
+    return as_test(run, test)
 
 
 # Server-Sent Events, as a client reads them.
@@ -281,13 +273,11 @@ class RangeFrontend:
         self, method: str, target: str, headers: Mapping[str, str] | None = None
     ) -> Iterator[tuple[int, dict[str, str], Iterator[bytes]]]:
         """Yield the status, the headers and an iterator over the body. The client disconnects on exit."""
-        headers = headers or {}
-        lines = [f"{method} {target} HTTP/1.1", "Host: x", *(f"{name}: {value}" for name, value in headers.items())]
 
         async def begin() -> tuple[MemoryConnection, SlowTransport]:
             client = SlowTransport()
             conversation = MemoryConnection(self.handler.handle, client=client)
-            conversation.send("\r\n".join((*lines, "\r\n")).encode())
+            conversation.send(encode_request(f"{method} {target}", headers))
             return conversation, client
 
         async def end() -> None:

@@ -12,12 +12,18 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
+from collections import deque
 from collections.abc import Mapping
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
+import zmq
+
 from bench.harness.ports import free_ports
-from tests.api.frontends import Reply
-from tests.api.siblings import SiblingsThread
+from tests.api.backends import Backends
+from tests.api.conversation import Reply
 from tests.processes import PATIENCE_S
 from vaultdb import config
 from vaultdb.api import process
@@ -31,11 +37,64 @@ from vaultdb.net.tls import connection, trust_of
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.wire import ipc, sockets
 
 START_TIMEOUT_MS = 60_000
 LONG_MS = 600_000
 """A timeout that never expires during a test."""
 _TIMEOUTS = dict.fromkeys(("request_timeout_ms", "leader_wait_ms", "body_timeout_ms"), LONG_MS)
+
+
+class SiblingsThread:
+    """Serves the backends on the sockets of consensus and storage, in a thread, so that a test can inspect them."""
+
+    def __init__(
+        self,
+        consensus_endpoint: str,
+        storage_endpoint: str,
+        checkpoints: Path | None = None,
+        backends: Backends | None = None,
+    ) -> None:
+        """Pass the `backends` of a stopped instance to keep its data."""
+        self.backends = backends = backends or Backends()
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+        consensus = sockets.bind_router(self._context, consensus_endpoint)
+        storage = sockets.bind_router(self._context, storage_endpoint)
+        self._handlers = {consensus: backends.on_consensus_message, storage: backends.on_storage_message}
+        self._unsent: deque[tuple[zmq.Socket[bytes], bytes]] = deque()
+        """Replies that are held until the api connects to their socket, as the real storage process holds them."""
+        backends.checkpoints_dir = checkpoints
+        backends.send_from_consensus = partial(self._send, consensus)
+        backends.send_from_storage = partial(self._send, storage)
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Close the sockets, but keep the data."""
+        self._stop.set()
+        self._thread.join(PATIENCE_S)
+        assert not self._thread.is_alive()
+
+    def close(self) -> None:
+        self.stop()
+        self.backends.close()
+
+    def _serve(self) -> None:
+        poller = zmq.Poller()
+        for router in self._handlers:
+            poller.register(router, zmq.POLLIN)
+        while not self._stop.is_set():
+            while self._unsent and sockets.try_send(self._unsent[0][0], ipc.API, self._unsent[0][1]):
+                self._unsent.popleft()
+            for router, _ in poller.poll(100):
+                for _, frame in sockets.drain(router):
+                    self._handlers[router](ipc.decode(frame))
+        self._context.destroy(linger=0)
+
+    def _send(self, router: zmq.Socket[bytes], frame: bytes) -> None:
+        if self._unsent or not sockets.try_send(router, ipc.API, frame):
+            self._unsent.append((router, frame))
 
 
 class ApiServer:
@@ -80,6 +139,11 @@ class ApiServer:
             self.child = subprocess.Popen(
                 [sys.executable, "-m", "tests.api.server", str(file)], env=environment, stderr=log, stdout=log
             )
+
+    @property
+    def backends(self) -> Backends:
+        assert self.siblings is not None
+        return self.siblings.backends
 
     def _node(self, file: Path) -> NodeConfig:
         before, tempfile.tempdir = tempfile.tempdir, str(self.directory)
@@ -128,6 +192,26 @@ class ApiServer:
         if self.siblings is not None:
             self.siblings.close()
         shutil.rmtree(self.directory)
+
+
+def exchange(server: ApiServer, data: bytes, *, then_close: bool = True) -> bytes:
+    """Send `data`, half-close if `then_close` is set, and return all that arrives until the server closes."""
+    with closing(server.connect()) as client:
+        client.sendall(data)
+        if then_close:
+            client.shutdown(socket.SHUT_WR)
+        return rest_of(client)
+
+
+def rest_of(client: socket.socket) -> bytes:
+    received = b""
+    while chunk := client.recv(65536):
+        received += chunk
+    return received
+
+
+def put(key: str, headers: str, body: bytes) -> bytes:
+    return f"PUT /key/{key} HTTP/1.1\r\nHost: x\r\n{headers}\r\n".encode() + body
 
 
 def main(path: str) -> int:

@@ -520,8 +520,7 @@ class TestRealServer:
     def own(self, request: pytest.FixtureRequest) -> Iterator[ApiServer]:
         """A test may pass settings as the fixture's parameter."""
         server = ApiServer(**getattr(request, "param", {}))
-        assert server.siblings is not None
-        server.siblings.backends.files = {"000001.sst": bytes(32 * limits.MIB)}  # This exceeds any socket buffer.
+        server.backends.files = {"000001.sst": bytes(32 * limits.MIB)}  # This exceeds any socket buffer.
         try:
             yield server.wait_until_up()
         finally:
@@ -549,10 +548,9 @@ class TestRealServer:
 
     @pytest.mark.parametrize("own", [{"body_timeout_ms": 3_000}], indirect=True, ids=["3 s"])
     def test_a_client_that_does_not_read_is_cut_off(self, own: ApiServer) -> None:
-        assert own.siblings is not None
         with self.begin(own), self.begin(own):
             wait_until_only(own.node.checkpoints_dir)
-        own.siblings.backends.reset()  # The next backup is small, so that its client is not cut off too.
+        own.backends.reset()  # The next backup is small, so that its client is not cut off too.
         wait_until(lambda: own.request("POST", "/cluster/backup").status == 200, "the places are free again")
 
     def test_a_shutdown_ends_the_backup_and_leaves_no_checkpoint(self, own: ApiServer) -> None:
@@ -561,8 +559,7 @@ class TestRealServer:
         wait_until_only(own.node.checkpoints_dir)
 
     def test_without_a_checkpoint_the_answer_says_why(self, own: ApiServer) -> None:
-        assert own.siblings is not None
-        own.siblings.backends.checkpoint_fault = "less than 64 MiB are free on the disk"
+        own.backends.checkpoint_fault = "less than 64 MiB are free on the disk"
         reply = own.request("POST", "/cluster/backup")
         assert reply.status == 503
         assert "less than 64 MiB are free" in json.loads(reply.body)["detail"]

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.api.load.ports import HttpClient, Ports, with_ports
-from tests.api.resp.node import turns
+from tests.api.conversation import HttpClient, turns
 from tests.api.resp.wire import encoded, replies_of
+from tests.api.served_node import ServedNode, with_ports
 from tests.time_slices import expire_after
 from vaultdb.api.auth import authenticator, rate_limits
 from vaultdb.api.model.levels import ConsistencyLevel
@@ -16,13 +16,12 @@ from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.pipeline import KEYS_MAX
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
-from vaultdb.runtime.clock import NS_PER_S
 
 GETS = [("GET", "a/1"), ("GET", "a/2")]
 VALUES = [b"1", b"2"]
 
 
-def fill_cache(ports: Ports) -> None:
+def fill_cache(ports: ServedNode) -> None:
     """Store three keys, and answer every read from the cache. The node stays in contact with its leader."""
     ports.backends.write(commands.put([(b"a/1", b"1"), (b"a/2", b"2"), (b"b", b"3")]))
     backends = ports.backends
@@ -32,7 +31,6 @@ def fill_cache(ports: Ports) -> None:
         return ReadValues([data.get(key) for key in keys], backends.revision, backends.applied_index, age_ms)
 
     ports.read_cached = read_cached
-    ports.confirmed_ns += 3_600 * NS_PER_S
 
 
 async def status_of(http: HttpClient, key: str = "a/1") -> int:
@@ -42,7 +40,7 @@ async def status_of(http: HttpClient, key: str = "a/1") -> int:
 def test_cached_reads_need_the_right_to_each_key() -> None:
     """Planted bug: either fast path reads from the unrestricted node."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         await ports.create("desk", read=["a/"])
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -58,7 +56,7 @@ def test_cached_reads_need_the_right_to_each_key() -> None:
 def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bugs: GETs do not check that the cached tokens are current; HTTP serves a read without a principal."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         await ports.create("desk", read=["a/"], ttl_ms=86_400_000)
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -79,7 +77,7 @@ def test_cached_reads_count_against_the_limits_of_their_token(monkeypatch: pytes
     """Planted bugs: a cached HTTP read skips the login of a new connection; a pipeline is charged as one read."""
     monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         await ports.create("desk")
         await ports.limit("desk", connections=2, reads=5)
@@ -97,7 +95,7 @@ def test_cached_reads_count_against_the_limits_of_their_token(monkeypatch: pytes
 def test_each_cached_read_is_counted_once() -> None:
     """Planted bugs: a pipeline counts as one request; a missing key is also passed to `HttpHandler.handle`."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         http, redis = ports.http(user_agent="web"), await ports.redis()
         await redis.ask(("CLIENT", "SETNAME", "feed"))
@@ -112,7 +110,7 @@ def test_each_cached_read_is_counted_once() -> None:
 def test_cached_gets_follow_the_state_of_the_session() -> None:
     """Planted bugs: the nulls are always those of RESP2; the fast path is used within MULTI."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("MULTI",))
@@ -128,7 +126,7 @@ def test_cached_gets_yield_to_other_clients(monkeypatch: pytest.MonkeyPatch) -> 
     """Planted bug: the fast path does not check the time slice."""
     expire_after(monkeypatch, 4)
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("PING",))
@@ -146,7 +144,7 @@ def test_short_pipelines_of_cached_gets_do_not_wait_for_a_time_slice(monkeypatch
     """Catches: on a busy node, they left the fast path, which cost a third of the throughput."""
     expire_after(monkeypatch, 1)
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("PING",))
@@ -160,7 +158,7 @@ def test_short_pipelines_of_cached_gets_do_not_wait_for_a_time_slice(monkeypatch
 def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
     """Planted bug: only the first GET is queued while the read is in flight."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         redis = await ports.redis()
         await redis.ask(("PING",))
         ports.is_paused, ports.refusal = True, Unavailable("no leader")

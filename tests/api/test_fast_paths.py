@@ -10,7 +10,7 @@ import hiredis
 import httptools
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
+from tests.api.served_node import ServedNode, with_ports
 from tests.api.test_cached_reads import fill_cache
 
 
@@ -39,7 +39,7 @@ def test_similar_http_requests_are_parsed_once_and_never_reach_flask(
     calls = count_calls(monkeypatch, httptools, "HttpRequestParser")
     monkeypatch.delattr(flask.Flask, "request_context")
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         for key in ("a/1", "a/2", "b"):
             assert (await ports.http().ask(method, f"/key/{key}", "" if method == "GET" else "4"))[0] == 200
@@ -52,7 +52,7 @@ def test_similar_http_requests_are_parsed_once_and_never_reach_flask(
 def test_cached_gets_are_answered_without_the_parser_or_storage(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = count_calls(monkeypatch, hiredis, "Reader")
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         fill_cache(ports)
         client = await ports.redis()
         monkeypatch.undo()  # The client parses the replies with hiredis too.

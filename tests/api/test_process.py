@@ -14,9 +14,8 @@ from typing import Any
 import pytest
 
 from bench.harness.ports import free_ports
-from tests.api.raw_http import rest_of, statuses
-from tests.api.server import ApiServer
-from tests.api.siblings import SiblingsThread
+from tests.api.conversation import statuses
+from tests.api.server import ApiServer, SiblingsThread, rest_of
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.api import process
 from vaultdb.config import ApiSettings, SupervisorSettings
@@ -74,7 +73,7 @@ def test_requests_in_flight_are_answered_on_shutdown(own: ApiServer, is_stalled:
     the process is suspended until its stop deadline has passed.
     """
     assert own.siblings is not None
-    own.siblings.backends.failure = Unknown("silence")
+    own.backends.failure = Unknown("silence")
     with closing(own.connect()) as writer, closing(own.connect()) as slow:
         writer.sendall(b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv")
         slow.sendall(b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nv")
@@ -219,7 +218,5 @@ def test_requests_wait_for_siblings_that_restart(own: ApiServer) -> None:
         replies.append(threads.submit(own.request, "PUT", "/key/new"))
         replies.append(threads.submit(own.request, "GET", "/key/k?consistency=stale"))
         wait_until(lambda: are_queued(3), "all requests are queued")
-        own.siblings = SiblingsThread(
-            own.node.consensus_endpoint, own.node.storage_endpoint, backends=own.siblings.backends
-        )
+        own.siblings = SiblingsThread(own.node.consensus_endpoint, own.node.storage_endpoint, backends=own.backends)
         assert [reply.result().status for reply in replies] == [200] * 3

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.ports import free_ports
-from tests.api.siblings import SiblingsThread
+from tests.api.server import SiblingsThread
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import config
 from vaultdb.api import process

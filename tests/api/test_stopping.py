@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.raw_http import rest_of, statuses
+from tests.api.conversation import statuses
+from tests.api.server import rest_of
 from tests.certificates import made_certificates
 from tests.processes import PATIENCE_S
 from vaultdb.api.gateway.counters import ApiCounters

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.api.load.ports import with_ports
-from tests.api.resp.patient_client import PatientClient
+from tests.api.resp.client import PatientClient
+from tests.api.served_node import with_ports
 from vaultdb.api.resp.commands import importing
 from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.errors import Unavailable
@@ -80,7 +80,7 @@ def test_a_key_appears_only_with_its_last_part(database):
         async def send(run, fields, mode="NX"):
             return (await client.ask(("VAULT.IMPORT", run, mode, "k", json.dumps(fields))))[0][0]
 
-        client = await PatientClient.logged_in(ports, "root")
+        client = await ports.redis("root", PatientClient)
         await client.ask(("SELECT", database))
         assert [await send("a", part(0, True)), await send("a", part(1, True))] == [1, 1]
         assert await send("b", part(0, True)) == 1
@@ -106,7 +106,7 @@ def with_importer(scenario):
                 ((reply,),) = await client.ask(("VAULT.IMPORT", "run", mode, "k", json.dumps(line)))
             return reply
 
-        client = await PatientClient.logged_in(ports, "root")
+        client = await ports.redis("root", PatientClient)
         await scenario(client, send)
 
     with_ports(run)

@@ -147,8 +147,8 @@ class _RefusingNode(AwaitableKeys):
 async def _first_status(data: bytes, *, fast_path: bool) -> bytes:
     with MemoryConnection(handler_of(_RefusingNode(), fast_path=fast_path).handle) as conversation:
         conversation.send(data)
-        await turns()
-    await turns()
+        await turns(10)
+    await turns(10)
     return conversation.client.received[9:12]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from bench.load import messages
 from tests.api.node import close_nodes
-from tests.api.resp.node import Connection
+from tests.api.resp.client import Client
 from tests.api.resp.test_parser import read
 from tests.api.resp.wire import encoded, replies_of
 from tests.fuzzing.target import cut, target
@@ -55,7 +55,7 @@ _loop = asyncio.new_event_loop()
 
 async def _answers(pieces: Iterable[bytes]) -> bytes:
     """Send `pieces` to a node that holds a few keys, and return its replies."""
-    connection = Connection()
+    connection = Client()
     connection.protocol.data_received(encoded("MSET", "a", "1", "n", "7", "h", '{"f":"1"}'))
     for piece in pieces:
         connection.protocol.data_received(piece)

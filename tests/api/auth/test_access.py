@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import mmap
-from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, cast
 
 import pytest
 
 from tests.api.conversation import MemoryConnection, turns
-from tests.api.node import LoopNode
+from tests.api.served_node import ROOT, ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.auth import authenticator as authenticator_module
-from vaultdb.api.auth import token_admin, token_table
-from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.login_throttle import BURST, INTERVAL_NS, LoginThrottle
 from vaultdb.api.auth.rights import ALL_RIGHTS, Rights
 from vaultdb.api.gateway.counters import ApiCounters
@@ -22,13 +18,9 @@ from vaultdb.api.gateway.readiness import NotReady
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.load.clients import ClientTable
-from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write, write_all
-from vaultdb.api.model.results import OnOutcomes, OnValues, WriteOutcome
 from vaultdb.api.model.token_requests import RoleSpec, TokenSpec, parse
 from vaultdb.api.resp.login import RedisLogin
-from vaultdb.config import SecuritySettings
 from vaultdb.errors import (
     BadRequest,
     Busy,
@@ -42,11 +34,7 @@ from vaultdb.errors import (
 )
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
-from vaultdb.net import tokens
-from vaultdb.runtime.clock import monotonic_ns
-from vaultdb.wire.applied_table import AppliedTable
 
-ROOT = "vault_root"
 DESK = Rights((b"a/", b"b/"), (b"a/",))
 
 ALLOWED = [
@@ -128,78 +116,11 @@ def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
     assert not DESK.covers(purger)
 
 
-class AuthNode(LoopNode):
-    """An authenticator over the real state machine. `applied` is the table in which storage would record token
-    changes.
-    """
-
-    def __init__(self, *, has_marks: bool = True) -> None:
-        super().__init__()
-        self.confirmed_ns = monotonic_ns()
-        self.awaited_cluster_id: str | None = None
-        self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
-        settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
-        self.authenticator = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
-        self.root = token_admin.TokenManager(self, token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0))
-
-    @property
-    def reads(self) -> int:
-        return self.backends.reads
-
-    def execute_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
-        assert level.min_revision <= self.backends.revision
-        super().execute_read(keys, level, callback)
-
-    def propose(
-        self,
-        commands: Sequence[Command],
-        callback: OnOutcomes,
-        idempotency_keys: IdempotencyKeys = None,
-        *,
-        queued: bool = False,
-        by: str = "",
-    ) -> None:
-        def marked(outcomes: list[WriteOutcome]) -> None:
-            self.applied.record_tokens_change(self.backends.applied_index)
-            callback(outcomes)
-
-        super().propose(commands, marked, idempotency_keys, queued=queued, by=by)
-
-    def probe(self) -> asyncio.Future[Any]:
-        """Return a probe that is already finished, and that does not confirm a leader. See `Readiness.probe`."""
-        done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        done.set_result(None)
-        return done
-
-    def not_ready(self) -> NotReady:
-        return NotReady("the disk of this node takes 1200 ms per sync", 61_000)
-
-    async def make(self, name: str = "desk") -> str:
-        return str((await self.root.create_token(TokenSpec(name=name, read=["a/"])))["token"])
-
-    async def enter(self, token: str, path: bytes = b"/key/a") -> str:
-        return (
-            await self.authenticator.refresh_and_authenticate(
-                {b"authorization": f"Bearer {token}".encode()}, "1.2.3.4", path
-            )
-        ).name
-
-    async def status(self) -> dict[str, Any]:
-        return {"consensus": {"awaited_cluster_id": self.awaited_cluster_id}}
-
-
-def run_scenario(scenario: Callable[[AuthNode], Awaitable[None]], **options: bool) -> None:
-    async def run() -> None:
-        await scenario(AuthNode(**options))
-
-    asyncio.run(run())
-
-
 def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         token, role = TokenSpec(name="dpo", purge=["a/"]), RoleSpec(purge=["a/"])
         with monkeypatch.context() as before:
-            before.setattr(AuthNode, "commands_in_use", 4)
+            before.setattr(ServedNode, "commands_in_use", 4)
             await node.make()
             for request in (node.root.create_token(token), node.root.set_role("dpo", role)):
                 with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
@@ -207,14 +128,14 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
         await node.root.create_token(token)
         assert [one["purge"] for one in (await node.root.list_tokens())["tokens"]] == [[], ["a/"]]
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 @pytest.mark.parametrize("has_marks", [True, False])
 def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
     """Promise: once a node has applied a revocation, it rejects the token, with or without shared memory."""
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         token = await node.make()
         assert await node.enter(token) == "desk"
         assert await node.enter(ROOT) == "root"
@@ -223,11 +144,11 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
             await node.enter(token)
         assert await node.enter(ROOT) == "root"
 
-    run_scenario(scenario, has_marks=has_marks)
+    with_ports(scenario, has_marks=has_marks)
 
 
 def test_writes_record_the_name_of_their_token() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         principal = await node.authenticator.refresh_and_authenticate(
             {b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4"
         )
@@ -237,11 +158,11 @@ def test_writes_record_the_name_of_their_token() -> None:
         await write_all(principal.node, [forbidden, allowed])
         assert node.authors[-2:] == ["root", "root"]
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         token = await node.make()
         await node.enter(token)
         before = node.reads
@@ -252,31 +173,31 @@ def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
             await node.enter("vault_guessed")
         assert node.reads == before
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         assert await node.enter(ROOT) == "root"
         now_ns = node.confirmed_ns
         monkeypatch.setattr(authenticator_module, "monotonic_ns", lambda: now_ns)
-        node.confirmed_ns -= 59_000 * 1_000_000
+        node.silent_ns += 59_000 * 1_000_000
         assert await node.enter(ROOT) == "root"
-        node.confirmed_ns -= 2_000 * 1_000_000
+        node.silent_ns += 2_000 * 1_000_000
         assert not node.authenticator.is_fresh
         with pytest.raises(Unavailable, match="takes 1200 ms per sync; without a leader, this node cannot know"):
             await node.enter(ROOT)
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 @pytest.mark.parametrize("awaited", [None, "ab" * 16])
 def test_without_a_leader_the_root_token_may_inspect_a_node_but_a_reader_may_not(awaited: str | None) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         desk = await node.make()
-        node.confirmed_ns -= 61_000 * 1_000_000
+        node.silent_ns += 61_000 * 1_000_000
         node.awaited_cluster_id = awaited
         assert await node.enter(ROOT, b"/status") == await node.enter(ROOT, b"/cluster/backup") == "root"
         for token in (desk, "vault_guessed", ""):
@@ -284,40 +205,40 @@ def test_without_a_leader_the_root_token_may_inspect_a_node_but_a_reader_may_not
                 await node.enter(token, b"/status")
             assert refused.value.about == ({"awaits_cluster": True} if awaited else {})
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 @pytest.mark.parametrize("rebuild", ["", "node3 must be up"])
 def test_a_node_that_has_lost_data_refuses_without_waiting_for_a_probe(
     monkeypatch: pytest.MonkeyPatch, rebuild: str
 ) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         desk = await node.make()
-        node.confirmed_ns -= 61_000 * 1_000_000
+        node.silent_ns += 61_000 * 1_000_000
         monkeypatch.setattr(node, "not_ready", lambda: NotReady("this node has lost data", 0, rebuild))
         monkeypatch.setattr(node, "probe", lambda: pytest.fail("the request waits for a probe"))
         with pytest.raises(Unavailable, match="has lost data") as refused:
             await node.enter(desk, b"/status")
         assert refused.value.about == {"rebuild": rebuild}
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         created = await node.root.create_token(TokenSpec(name="day", read=["a/"], ttl_ms=86400000))
         assert await node.enter(created["token"]) == "day"
         monkeypatch.setattr(authenticator_module, "wall_ms", lambda: created["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
             await node.enter(created["token"])
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_an_address_that_is_refused_often_must_wait() -> None:
     """Promise: repeated guesses get 429, while valid tokens from the same address are still accepted."""
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         for _ in range(BURST):
             with pytest.raises(Unauthorized):
                 await node.enter("vault_guessed")
@@ -326,7 +247,7 @@ def test_an_address_that_is_refused_often_must_wait() -> None:
         assert refused.value.about == {"token_refused": True}
         assert await node.enter(ROOT) == "root"
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_refusals_are_counted_by_address_and_forgotten() -> None:
@@ -358,7 +279,7 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
 )
 def test_invalid_requests_to_create_a_token_are_rejected(body: bytes, message: str) -> None:
     with pytest.raises(BadRequest, match=message):
-        asyncio.run(AuthNode().root.create_token(parse(TokenSpec, body)))
+        asyncio.run(ServedNode().root.create_token(parse(TokenSpec, body)))
 
 
 def test_a_token_has_the_rights_that_its_role_has_now() -> None:
@@ -366,7 +287,7 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
     were created with.
     """
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         async def read(key: bytes) -> bool:
             headers = {b"authorization": b"Bearer " + created["token"].encode()}
             return (await node.authenticator.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
@@ -385,13 +306,13 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
         await node.root.delete_role("trader")
         assert await node.root.list_roles() == {"roles": []}
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: Redis clients need not log in again. Catches: clients with a valid token got NOAUTH."""
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         await node.root.set_role("trader", RoleSpec(read=["a/"]))
         created = await node.root.create_token(TokenSpec(name="ann", role="trader"))
         login = RedisLogin(node.authenticator, ClientTable().connect("1.2.3.4"))
@@ -406,13 +327,13 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
         await node.authenticator.refresh()
         assert login.authorized_node() is None
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
     """Promise: other tokens cannot revoke a lease, and so delete its keys, just because they have read one of them."""
 
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
             await write(node, command)
@@ -426,7 +347,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
                 assert conversation.client.statuses == [200]
                 assert (b"\r\nvaultdb-lease: 7\r\n" in conversation.client.received) == learns
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 @pytest.mark.parametrize(
@@ -435,11 +356,11 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
 )
 def test_invalid_roles_are_rejected(name: str, body: bytes, message: str) -> None:
     with pytest.raises(BadRequest, match=message):
-        asyncio.run(AuthNode().root.set_role(name, parse(RoleSpec, body)))
+        asyncio.run(ServedNode().root.set_role(name, parse(RoleSpec, body)))
 
 
 def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         await node.make()
         with pytest.raises(Conflict):
             await node.make()
@@ -452,7 +373,7 @@ def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.Monke
         with pytest.raises(TooMany):
             await node.make("second")
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_comparing_a_range_needs_the_right_to_read_all_of_it() -> None:

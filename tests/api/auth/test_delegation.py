@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from tests.api.auth.test_access import AuthNode, run_scenario
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb.api.model.token_requests import LimitsSpec, RoleSpec, TokenAdmin, TokenSpec
 from vaultdb.errors import Forbidden, Unauthorized
 
 HOUR_MS = 3_600_000
 
 
-async def delegate(node: AuthNode, **fields: Any) -> TokenAdmin:
+async def delegate(node: ServedNode, **fields: Any) -> TokenAdmin:
     """Create the token "lead" with a role of that name, and return its operations on tokens."""
     await node.root.set_role("lead", RoleSpec(read=["desk/"], may=["tokens"]))
     created = await node.root.create_token(TokenSpec(name="lead", role="lead", **fields))
@@ -33,7 +33,7 @@ def changes_to(admin: TokenAdmin, name: str) -> list[Any]:
 
 @pytest.mark.parametrize("wider", [{"read": ["d"]}, {"write": ["desk/"]}, {"purge": ["desk/"]}, {"may": ["backup"]}])
 def test_it_acts_only_on_the_same_or_fewer_rights(wider: dict[str, Any]) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead = await delegate(node)
         same: dict[str, Any] = {"read": ["desk/"], "may": ["tokens"]}
         for name, rights in (("wide", wider), ("same", same)):
@@ -53,11 +53,11 @@ def test_it_acts_only_on_the_same_or_fewer_rights(wider: dict[str, Any]) -> None
             await request
         assert [token["name"] for token in (await lead.list_tokens())["tokens"]] == ["lead", "wide"]
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_without_the_right_a_token_sees_only_itself() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         secret = await node.make()
         await node.authenticator.refresh()
         desk = node.authenticator.authenticate_token(secret.encode(), "").node.token_admin()
@@ -67,11 +67,11 @@ def test_without_the_right_a_token_sees_only_itself() -> None:
             with pytest.raises(Forbidden, match='lacks the "tokens" right'):
                 await request
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_it_cannot_raise_a_limit_above_its_own() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead = await delegate(node)
         await node.root.limit_role("lead", LimitsSpec(reads=10))
         await node.root.limit_token("lead", LimitsSpec(writes=10))
@@ -89,11 +89,11 @@ def test_it_cannot_raise_a_limit_above_its_own() -> None:
             result = await lead.limit_token("free", LimitsSpec(writes=writes))
             assert [*result["limits"].values()] == [None, writes, None, None]
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_what_it_creates_has_at_most_its_limits() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead = await delegate(node)
         await node.root.limit_token("lead", LimitsSpec(reads=10, writes=10, written_bytes=0))
         await node.root.set_role("old", RoleSpec(read=["desk/"]))
@@ -108,11 +108,11 @@ def test_what_it_creates_has_at_most_its_limits() -> None:
         await node.authenticator.refresh()
         assert [row["writes"] for row in node.authenticator.token_limits()] == [10, 10, 10]
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_what_it_creates_expires_no_later() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead = await delegate(node, ttl_ms=2 * HOUR_MS)
         for name, ttl_ms in (("unending", None), ("longer", 3 * HOUR_MS)):
             created = await lead.create_token(TokenSpec(name=name, role="lead", ttl_ms=ttl_ms))
@@ -120,11 +120,11 @@ def test_what_it_creates_expires_no_later() -> None:
         created = await lead.create_token(TokenSpec(name="shorter", role="lead", ttl_ms=HOUR_MS))
         assert created["expires_ms"] == created["created_ms"] + HOUR_MS
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 def test_a_request_in_flight_does_not_outlast_the_rights_of_its_token() -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead, new = await delegate(node), TokenSpec(name="new", read=["desk/"])
         await node.root.set_role("lead", RoleSpec(read=["desk/"]))
         with pytest.raises(Forbidden):
@@ -133,7 +133,7 @@ def test_a_request_in_flight_does_not_outlast_the_rights_of_its_token() -> None:
         with pytest.raises(Unauthorized):
             await lead.create_token(new)
 
-    run_scenario(scenario)
+    with_ports(scenario)
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_request_in_flight_does_not_outlast_the_rights_of_its_token() -> None:
     [(None, 10, "expires later"), (3 * HOUR_MS, 10, "expires later"), (HOUR_MS, 11, "higher limits")],
 )
 def test_it_cannot_pass_its_rights_to_a_less_restricted_token(ttl_ms: int | None, reads: int, reason: str) -> None:
-    async def scenario(node: AuthNode) -> None:
+    async def scenario(node: ServedNode) -> None:
         lead, wider = await delegate(node, ttl_ms=2 * HOUR_MS), RoleSpec(read=["desk/"], may=["tokens"])
         await node.root.limit_token("lead", LimitsSpec(reads=10))
         await node.root.set_role("weak", RoleSpec(read=["desk/1"]))
@@ -154,4 +154,4 @@ def test_it_cannot_pass_its_rights_to_a_less_restricted_token(ttl_ms: int | None
         await lead.revoke_token("old")
         assert (await lead.set_role("weak", wider))["may"] == ["tokens"]
 
-    run_scenario(scenario)
+    with_ports(scenario)

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.auth.test_access import AuthNode
+from tests.api.served_node import ServedNode
 from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import JOIN, MEMBERS, TOKENS, Rights
@@ -63,7 +63,7 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
 def test_it_expires_and_has_no_other_right() -> None:
     def lifetime_ms(**fields: Any) -> int:
         spec = TokenSpec.model_validate({"name": "node5", "may": ["join"], **fields})
-        created = asyncio.run(AuthNode().root.create_token(spec))
+        created = asyncio.run(ServedNode().root.create_token(spec))
         return int(created["expires_ms"] - created["created_ms"])
 
     assert lifetime_ms() == token_admin.JOIN_TTL_MS

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
-from tests.api.resp.node import turns
+from tests.api.conversation import encode_request, turns
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.auth import rate_limits
 from vaultdb.api.model.token_requests import RoleSpec
@@ -32,7 +32,7 @@ def refused(replies: list[Any]) -> list[bool]:
 
 
 def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.create("other")
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -60,7 +60,7 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
 
 
 def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
         redis, other = await ports.redis("desk"), await ports.redis("desk")
@@ -71,7 +71,7 @@ def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
         assert (await ports.http("desk").ask("GET", "/key/a"))[0] == 404
         assert ports.last_second()["desk"]["refused"] == 3
         http = ports.http("desk")
-        http.send(f"PUT /key/a HTTP/1.1\r\nHost: x\r\n{http.headers}Content-Length: 1\r\n\r\n1".encode() * 3)
+        http.send(encode_request("PUT /key/a", http.headers, b"1") * 3)
         await turns()
         assert http.client.statuses == [429, 429], "only the last request of a pipeline is delayed"
 
@@ -79,7 +79,7 @@ def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
 
 
 def test_a_connection_is_served_again_after_a_pause() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
         redis = await ports.redis("desk")
@@ -91,7 +91,7 @@ def test_a_connection_is_served_again_after_a_pause() -> None:
 
 
 def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=2)
         redis = await ports.redis("desk")
@@ -109,7 +109,7 @@ def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> N
 
 
 def test_getting_the_last_number_of_a_tape_counts_as_a_read() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=1, writes=0)
         redis, last = await ports.redis("desk"), ("VAULT.TXN", "THEN", "LAST", "trades/")
@@ -124,7 +124,7 @@ def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> No
     put has run; the second part of a large read is rejected.
     """
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=0)
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -142,7 +142,7 @@ def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> No
 
 
 def test_a_refusal_is_not_stored_as_the_result_of_a_write() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         redis, write = await ports.redis("desk"), ("VAULT.IDEMPOTENT", "once", "APPEND", "a", "x")
         for limit, is_refused in ((0, True), (None, False), (0, True), (None, False)):
@@ -154,7 +154,7 @@ def test_a_refusal_is_not_stored_as_the_result_of_a_write() -> None:
 
 
 def test_keepalives_are_exempt_from_all_limits() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         http, redis = ports.http("desk"), await ports.redis("desk")
         lease = (await http.ask("POST", "/lease", {"ttl_ms": 60_000}))[1]["lease"]
@@ -171,7 +171,7 @@ def test_keepalives_are_exempt_from_all_limits() -> None:
 
 
 def test_connections_of_both_protocols_share_one_limit() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", connections=2)
         login = ("AUTH", ports.secrets["desk"])
@@ -193,7 +193,7 @@ def test_connections_of_both_protocols_share_one_limit() -> None:
 def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
     """Promise: changing a token's limits keeps its principal valid. Otherwise its watches would end."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.root.set_role("trader", RoleSpec(write=[""]))
         await ports.create("ann", role="trader")
         await ports.enter(ports.secrets["ann"])
@@ -217,7 +217,7 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
     and discard them.
     """
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         for wrong in ({"writes": -1}, {"writes": 1.5}, {"writes": True}, {"writes": "1"}, {"write": 1}):
             with pytest.raises(BadRequest, match="write"):
@@ -227,7 +227,7 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
         for is_role in (False, True):
             with pytest.raises(NotFound):
                 await ports.limit("nobody", is_role=is_role, writes=1)
-        monkeypatch.setattr(Ports, "commands_in_use", 4)
+        monkeypatch.setattr(ServedNode, "commands_in_use", 4)
         with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
             await ports.limit("desk", writes=1)
         assert b"limits" not in ports.backends.data[limits.TOKENS_KEY][0]

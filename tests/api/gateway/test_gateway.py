@@ -13,8 +13,7 @@ from tests.api.links import ME, SETTINGS, ScriptedLink, ScriptedNode, failure_of
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.gateway import writes as writing
-from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.gateway import DIGESTS_MAX, Gateway
+from vaultdb.api.gateway.gateway import DIGESTS_MAX
 from vaultdb.api.gateway.ipc import batcher
 from vaultdb.api.gateway.ipc.batcher import BATCH_CALLS_MAX
 from vaultdb.api.gateway.reads import FETCH_RESEND_MS, INDEX_QUERY_WAIT_NS
@@ -857,15 +856,7 @@ def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None
         cache.begin(AppliedPosition(4, 4))
         cache.write({b"a": (b"old", 5), b"deleted": None}, AppliedPosition(5, 5))
         consensus, storage = ScriptedLink(), ScriptedLink()
-        gateway = Gateway(
-            asyncio.get_running_loop(),
-            consensus,
-            storage,
-            SETTINGS,
-            instance_id=ME,
-            counters=ApiCounters(),
-            cache=CacheReader(memory),
-        )
+        gateway = ScriptedNode(consensus, storage, cache=CacheReader(memory)).gateway
         assert (await read(gateway, [b"a", b"deleted"], STALE)).found == [(b"old", 5), None]
         found = read(gateway, [b"a", b"b"], STALE)
         await turn()
@@ -929,10 +920,7 @@ def test_consensus_can_see_that_clients_read_here() -> None:
 
     async def scenario() -> None:
         applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
-        links = ScriptedLink(), ScriptedLink()
-        gateway = Gateway(
-            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
-        )
+        gateway = ScriptedNode(applied=applied).gateway
         long_ns = 1 << 56
 
         write(gateway, commands.put([(b"k", b"v")]))
@@ -955,10 +943,7 @@ def test_a_count_for_monitoring_is_no_client_read(is_monitoring: bool) -> None:
 
     async def scenario() -> None:
         applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
-        links = ScriptedLink(), ScriptedLink()
-        gateway = Gateway(
-            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
-        )
+        gateway = ScriptedNode(applied=applied).gateway
         long_ns = 1 << 56
 
         counting = asyncio.ensure_future(gateway.scans.count(ScanSpec(level=STALE, is_monitoring=is_monitoring)))
@@ -1002,10 +987,7 @@ def test_a_read_that_waits_for_a_slow_disk_reports_the_cause() -> None:
 
     async def scenario() -> None:
         applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
-        links = ScriptedLink(), ScriptedLink()
-        gateway = Gateway(
-            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
-        )
+        gateway = ScriptedNode(applied=applied).gateway
         for sync_ms, reason in ((1_200, "the disk of this node takes 1200 ms per sync"), (0, "the storage process")):
             applied.publish_slow_sync(sync_ms)
             reading = read(gateway, (b"k",), STALE)

@@ -8,10 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.links import ME, SETTINGS, ScriptedLink, read_one, turn
+from tests.api.links import ScriptedNode, read_one, turn
 from vaultdb.api.gateway import reads
-from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.model.levels import LATEST, LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
@@ -29,7 +27,7 @@ KEY = b"k"
 LONG_US = 1 << 50
 
 
-class Leader:
+class Leader(ScriptedNode):
     """A gateway on the leader, with storage at index 5. After `begin`, KEY is cached."""
 
     def __init__(self, patches: pytest.MonkeyPatch) -> None:
@@ -38,17 +36,7 @@ class Leader:
         memory = mmap.mmap(-1, 1 << 20)
         self.cache, self.lease = ValueCache(len(memory), memory), SharedLease(bytearray(LEASE_BYTES))
         self.cache.begin(AppliedPosition(5, 5))
-        self.consensus, self.storage = ScriptedLink(), ScriptedLink()
-        self.gateway = Gateway(
-            asyncio.get_running_loop(),
-            self.consensus,
-            self.storage,
-            SETTINGS,
-            instance_id=ME,
-            counters=ApiCounters(),
-            cache=CacheReader(memory),
-            lease=self.lease,
-        )
+        super().__init__(cache=CacheReader(memory), lease=self.lease)
 
     async def begin(self) -> None:
         """Do a first read, which goes through consensus and storage, and caches KEY."""

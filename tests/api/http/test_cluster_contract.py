@@ -217,8 +217,7 @@ def test_on_timeout_a_change_is_unknown_but_a_query_is_not() -> None:
     """Promise: on a timeout, a change gets 504 because it may have taken effect, and a query gets 503."""
     with closing(ApiServer(request_timeout_ms=500)) as server:
         server.wait_until_up()
-        assert server.siblings is not None
-        server.siblings.backends.failure = Unknown("silence")
+        server.backends.failure = Unknown("silence")
         problem(server.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
         problem(server.request("DELETE", "/cluster/members/1"), 504, "unknown_outcome", "unknown")
         problem(server.request("GET", "/cluster/members"), 503, "unavailable")
@@ -227,8 +226,7 @@ def test_on_timeout_a_change_is_unknown_but_a_query_is_not() -> None:
 @pytest.mark.system
 def test_a_chunked_body_is_read_completely(server: ApiServer) -> None:
     """Promise: a membership change may use chunked encoding, and the bytes after it are parsed as the next request."""
-    assert server.siblings is not None
-    server.siblings.backends.reset()
+    server.backends.reset()
     with server.connect() as client:
         client.sendall(b"POST /cluster/members HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         client.sendall(b'1c\r\n{"change": "promote", "id": \r\n')
@@ -236,7 +234,7 @@ def test_a_chunked_body_is_read_completely(server: ApiServer) -> None:
         assert client.recv(65536).startswith(b"HTTP/1.1 200 ")
         client.sendall(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
         assert client.recv(65536).startswith(b"HTTP/1.1 200 ")
-    assert server.siblings.backends.admin_requests == [("change", [{"change": "promote", "id": 5}])]
+    assert server.backends.admin_requests == [("change", [{"change": "promote", "id": 5}])]
 
 
 def test_a_truncated_body_changes_nothing() -> None:

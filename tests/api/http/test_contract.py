@@ -10,7 +10,8 @@ from urllib.parse import quote
 import pytest
 from structlog.testing import capture_logs
 
-from tests.api.frontends import BlockingService, Frontend, HttpFrontend, Reply, ServiceFrontend
+from tests.api.conversation import Reply
+from tests.api.frontends import BlockingService, Frontend, HttpFrontend, ServiceFrontend
 from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app

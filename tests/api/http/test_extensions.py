@@ -23,9 +23,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from structlog.testing import capture_logs
 from werkzeug.routing import BaseConverter
 
-from tests.api.auth.test_access import ROOT
-from tests.api.conversation import MemoryConnection, SlowTransport
-from tests.api.http.served_node import ServedNode, encode_request
+from tests.api.conversation import MemoryConnection, SlowTransport, encode_request
+from tests.api.served_node import ROOT, ServedNode
 from tests.api.server import ApiServer
 from tests.documentation.pages import blocks
 from tests.patient import PatientCluster
@@ -35,6 +34,7 @@ from vaultdb.api.extensions import own_routes_only
 from vaultdb.api.http.access import PUBLIC, audited, current_node, requires
 from vaultdb.api.http.app import create_app
 from vaultdb.api.http.blueprints import keys
+from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.server import wsgi
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.cluster.view import probe_node
@@ -60,7 +60,7 @@ SITE = "https://desk.example.com"
 
 
 def extended(init_app: Callable[[flask.Flask], object]) -> ServedNode:
-    return ServedNode(create_app([init_app]), has_tokens=True)
+    return ServedNode(create_app([init_app]), HttpHandler)
 
 
 def test_a_view_of_the_api_must_declare_its_rights(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.api.auth.test_access import ROOT
-from tests.api.http.served_node import ServedNode, encode_request
+from tests.api.conversation import encode_request
 from tests.api.node import close_nodes
+from tests.api.served_node import ROOT, ServedNode
 from vaultdb import limits
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler

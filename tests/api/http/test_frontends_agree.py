@@ -128,8 +128,7 @@ CLUSTER: Script = [
 @pytest.mark.parametrize("script", [KEYS, WRITES, CLUSTER], ids=["keys", "writes", "cluster"])
 def test_the_frontends_give_byte_identical_responses(server: ApiServer, script: Script) -> None:
     """Promise: the status, headers and body are the same on every front end."""
-    assert server.siblings is not None
-    server.siblings.backends.reset()
+    server.backends.reset()
     flask, service = FlaskFrontend(), ServiceFrontend()
     for method, target, headers, sent in script:
         replies = [way.request(method, target, headers, sent) for way in (flask, service, server)]

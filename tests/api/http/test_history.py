@@ -13,7 +13,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.api.frontends import HttpFrontend, Reply, handler_of
+from tests.api.conversation import Reply
+from tests.api.frontends import HttpFrontend, handler_of
 from tests.api.ranges import RangeFrontend
 from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal

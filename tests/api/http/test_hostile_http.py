@@ -11,10 +11,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.api.backends import Backends
-from tests.api.conversation import MemoryConnection, turns
+from tests.api.conversation import MemoryConnection, statuses, turns
 from tests.api.frontends import HttpFrontend, ServiceFrontend
-from tests.api.raw_http import exchange, put, rest_of, statuses
-from tests.api.server import ApiServer
+from tests.api.server import ApiServer, exchange, put, rest_of
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.http.handler import HttpHandler
@@ -214,8 +213,7 @@ def impatient() -> Iterator[ApiServer]:
 
 
 def stored_keys(server: ApiServer) -> set[bytes]:
-    assert server.siblings is not None
-    return set(server.siblings.backends.data)
+    return set(server.backends.data)
 
 
 def test_slow_senders_get_408_and_do_not_block_others(impatient: ApiServer) -> None:

@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from tests.api.backends import Backends
+from tests.api.conversation import statuses
 from tests.api.frontends import Frontend
-from tests.api.raw_http import exchange, put, rest_of, statuses
-from tests.api.server import ApiServer
+from tests.api.server import ApiServer, exchange, put, rest_of
 from vaultdb import limits
 
 OFFER = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
+from tests.api.conversation import Reply
 from tests.api.described import ROUTES
-from tests.api.frontends import Frontend, Reply, ServiceFrontend
+from tests.api.frontends import Frontend, ServiceFrontend
 from tests.api.http.test_contract import RAW, problem
 from tests.api.server import ApiServer
 from vaultdb import limits

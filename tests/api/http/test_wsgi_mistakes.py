@@ -9,8 +9,7 @@ import h11
 import pytest
 from werkzeug.wsgi import ClosingIterator
 
-from tests.api.conversation import MemoryConnection
-from tests.api.http.served_node import encode_request
+from tests.api.conversation import MemoryConnection, encode_request
 from tests.processes import PATIENCE_S
 from vaultdb.api.http.server.wsgi import WsgiHandler
 

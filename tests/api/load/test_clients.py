@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from tests.api.load.ports import SLOW_MS, Ports, with_ports
-from tests.api.resp.node import turns
+from tests.api.conversation import turns
+from tests.api.node import SLOW_MS
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.gateway import stages
 from vaultdb.api.http import handler
@@ -23,7 +24,7 @@ COUNTED = ("requests", "write_requests", "errors", "refused")
 def test_both_protocols_count_alike(error: VaultError | None) -> None:
     """Planted bugs: a Redis error counts as done; a batch whose operations all fail counts as done."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         http, redis = ports.http(user_agent="web/1.0 (Linux)"), await ports.redis()
         await redis.ask(("CLIENT", "SETNAME", "feed"))
         ports.refusal = error
@@ -51,7 +52,7 @@ def test_both_protocols_count_alike(error: VaultError | None) -> None:
 def test_a_token_is_one_client_on_all_its_connections() -> None:
     """Promise: a token's counts include bytes that arrive before it is known, and connections that have closed."""
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         with ports.http("desk") as http:
             await http.ask("PUT", "/key/a", "x" * 10_000)
@@ -71,7 +72,7 @@ def test_a_token_is_one_client_on_all_its_connections() -> None:
 
 
 def test_a_failure_counts_after_the_client_has_given_up() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         redis = await ports.redis()
         ports.is_paused, ports.refusal = True, Unavailable("no leader")
         await redis.ask(("SET", "a", 1))
@@ -123,7 +124,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
     for module in (handler, stages, dispatcher):
         monkeypatch.setattr(module, "monotonic_ns", lambda: now_ns[0])
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.create("other")
         await ports.create("watcher", read=["open/"], may=["metrics"])
@@ -158,7 +159,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
 
 
 def test_client_kill_needs_a_right_for_other_tokens() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.create("other")
         first, second, third, other, root = [await ports.redis(name) for name in ["desk"] * 3 + ["other", "root"]]

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from bench.harness.cluster import LocalCluster
-from tests.api.load.ports import Ports, with_ports
+from tests.api.conversation import turns, until
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of, turns
-from tests.api.resp.patient_client import PatientClient, until
+from tests.api.resp.client import PatientClient, connections_of
 from tests.api.resp.wire import Request, Wire, encoded
+from tests.api.served_node import ServedNode, with_ports
 from tests.patient import PatientCluster
 from tests.processes import wait_until
 from vaultdb import limits
@@ -244,9 +244,9 @@ async def test_client_unblock() -> None:
 
 @pytest.mark.parametrize("pushes", [0, 1])
 def test_a_waiter_with_a_revoked_token_takes_nothing(pushes: int) -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
-        client, root = [await PatientClient.logged_in(ports, name) for name in ("desk", "root")]
+        client, root = [await ports.redis(name, PatientClient) for name in ("desk", "root")]
         client.send(POP.split())
         await until(lambda: client.session.is_blocked)
         await client.settle()

@@ -7,9 +7,9 @@ import socket
 
 import uvloop
 
+from tests.api.conversation import until
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
-from tests.api.resp.patient_client import PatientClient, until
+from tests.api.resp.client import PatientClient, connections_of
 from tests.api.resp.wire import encoded
 from vaultdb import limits
 

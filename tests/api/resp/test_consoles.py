@@ -7,9 +7,9 @@ from unittest import mock
 
 import pytest
 
+from tests.api.conversation import turns
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of, turns
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, connections_of, scenario
 from tests.api.resp.test_pubsub import subscribed
 from tests.api.resp.wire import encoded, replies_of
 from tests.processes import PATIENCE_S

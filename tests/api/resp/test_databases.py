@@ -7,10 +7,11 @@ from unittest import mock
 
 import pytest
 
-from tests.api.load.ports import with_ports
+from tests.api.conversation import until
+from tests.api.resp.client import PatientClient
 from tests.api.resp.lua import test_execution
-from tests.api.resp.patient_client import PatientClient, until
 from tests.api.resp.wire import replies_of
+from tests.api.served_node import with_ports
 from vaultdb.api.resp import databases
 from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.commands import COMMANDS
@@ -119,7 +120,7 @@ def test_notifications_have_no_prefix_and_channels_are_global(run):
 def test_a_token_can_be_limited_to_a_database():
     async def scenario(ports):
         await ports.create("app", read=["__redis_db3__/", "a"], write=["__redis_db3__/"])
-        client = await PatientClient.logged_in(ports, "app")
+        client = await ports.redis("app", PatientClient)
         assert await ask(client, "SELECT 3", "RPUSH q 1", "KEYS *") == [b"q"]
         assert await ask(client, "FLUSHDB") == b"OK"
         for line in "GET a", "RPUSH q 1", "FLUSHDB", "KEYS a*":

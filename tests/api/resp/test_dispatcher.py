@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import pytest
 
+from tests.api.conversation import turns
 from tests.api.node import LoopNode
-from tests.api.resp.node import Connection, connections_of, turns
+from tests.api.resp.client import Client, connections_of, scenario
 from tests.api.resp.wire import Request, encoded, replies_of
 from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
@@ -24,19 +24,6 @@ from vaultdb.errors import Busy, Forbidden, InsufficientStorage, Unavailable, Un
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.versions import FIRST, NEWEST, Versions
-
-
-def scenario(run: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(run())  # type: ignore[arg-type]
-
-
-class Client(Connection):
-    async def ask(self, *requests: Request) -> list[Any]:
-        """Send all requests in one packet, and return the replies that have arrived once the event loop is idle."""
-        self.client.received = b""
-        self.protocol.data_received(b"".join(encoded(*request) for request in requests))
-        await self.settle()
-        return replies_of(self.client.received)
 
 
 def test_pipelined_writes_share_one_message() -> None:

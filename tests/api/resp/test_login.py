@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from tests.api.auth.test_access import ROOT, AuthNode
 from tests.api.node import LoopNode
-from tests.api.resp.node import Connection, connections_of
+from tests.api.resp.client import Client, connections_of
 from tests.api.resp.wire import encoded, replies_of
+from tests.api.served_node import ROOT, ServedNode
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.model.token_requests import TokenSpec, parse
@@ -17,16 +17,16 @@ from vaultdb.runtime.clock import monotonic_ns
 _LATER_NS = 10**10
 
 
-def connected(scenario: Callable[[Connection], Awaitable[None]]) -> None:
+def connected(scenario: Callable[[Client], Awaitable[None]]) -> None:
     async def run() -> None:
         connections = connections_of(LoopNode())
-        connections.authenticator = AuthNode().authenticator
-        await scenario(Connection(connections=connections))
+        connections.authenticator = ServedNode().authenticator
+        await scenario(Client(connections=connections))
 
     asyncio.run(run())
 
 
-async def ask(connection: Connection, data: bytes, answer: bytes) -> None:
+async def ask(connection: Client, data: bytes, answer: bytes) -> None:
     connection.client.received = b""
     connection.protocol.data_received(data)
     async with asyncio.timeout(PATIENCE_S):
@@ -39,7 +39,7 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
     restarts the deadline.
     """
 
-    async def scenario(connection: Connection) -> None:
+    async def scenario(connection: Client) -> None:
         begun = connection.protocol.deadline_ns
         await ask(connection, encoded("PING"), b"-NOAUTH")
         assert connection.protocol.deadline_ns == begun
@@ -51,7 +51,7 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
 
 
 def test_a_client_that_has_logged_in_may_be_idle() -> None:
-    async def scenario(connection: Connection) -> None:
+    async def scenario(connection: Client) -> None:
         await ask(connection, encoded("AUTH", ROOT), b"+OK")
         connection.connections.sweep(monotonic_ns() + _LATER_NS)
         assert not connection.client.is_closed
@@ -63,11 +63,11 @@ def test_a_large_command_needs_a_token_first() -> None:
     """Promise: unauthenticated clients cannot fill the node's memory."""
     large = encoded("SET", "a", "x" * (2 * limits.REDIS_UNAUTHENTICATED_BYTES_MAX))
 
-    async def refused(connection: Connection) -> None:
+    async def refused(connection: Client) -> None:
         await ask(connection, large[:-100], b"unauthenticated bulk length")
         assert connection.client.is_closed
 
-    async def taken(connection: Connection) -> None:
+    async def taken(connection: Client) -> None:
         await ask(connection, encoded("AUTH", ROOT) + large[:-100], b"+OK")
         await ask(connection, large[-100:] + encoded("PING"), b"+PONG")
 
@@ -75,15 +75,15 @@ def test_a_large_command_needs_a_token_first() -> None:
     connected(taken)
 
 
-def as_desk(rights: str, scenario: Callable[[Connection, LoopNode], Awaitable[None]]) -> None:
+def as_desk(rights: str, scenario: Callable[[Client, LoopNode], Awaitable[None]]) -> None:
     """Run `scenario` on a connection that is logged in with a token that has these rights."""
 
     async def run() -> None:
-        node = AuthNode()
+        node = ServedNode()
         created = await node.root.create_token(parse(TokenSpec, b'{"name": "desk", %s}' % rights.encode()))
         connections = connections_of(node)
         connections.authenticator = node.authenticator
-        connection = Connection(connections=connections)
+        connection = Client(connections=connections)
         await ask(connection, encoded("AUTH", created["token"]), b"+OK")
         await scenario(connection, node)
 
@@ -95,7 +95,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
     forbidden put fails all.
     """
 
-    async def scenario(connection: Connection, node: LoopNode) -> None:
+    async def scenario(connection: Client, node: LoopNode) -> None:
         puts = [word for key in ("a/1", "b/1", "a/2", "c/1") for word in ("PUT", key, "x")]
         await ask(connection, encoded("VAULT.BATCH", *puts), b"operations[3]")
         (result,) = replies_of(connection.client.received)
@@ -109,7 +109,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
 def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
     """Each error names its own key, and appears at the position of its request."""
 
-    async def scenario(connection: Connection, _: LoopNode) -> None:
+    async def scenario(connection: Client, _: LoopNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]
         await ask(connection, b"".join(gets) + encoded("PING"), b"+PONG")
         first, second, third, fourth, fifth, _pong = replies_of(connection.client.received)
@@ -124,7 +124,7 @@ def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
     lease is hidden from the command too, which then writes the key without one.
     """
 
-    async def scenario(connection: Connection, node: LoopNode) -> None:
+    async def scenario(connection: Client, node: LoopNode) -> None:
         await ask(connection, encoded("VAULT.LEASE", "GRANT", "60000"), b"\r\n$")
         ((_, lease),) = replies_of(connection.client.received)
         await ask(connection, encoded("VAULT.PUT", "a/1", "x", "LEASE", lease), b":")

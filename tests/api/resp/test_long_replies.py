@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.api.resp.patient_client import PatientClient, until
+from tests.api.conversation import until
+from tests.api.resp.client import PatientClient
 from vaultdb.api.resp import long_replies
 from vaultdb.api.resp.replies import encode
 

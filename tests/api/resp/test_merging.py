@@ -7,11 +7,10 @@ import random
 
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
-from tests.api.resp.patient_client import PatientClient
+from tests.api.resp.client import PatientClient, connections_of
 from tests.api.resp.wire import Request
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb.api.auth import rate_limits
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.kv import commands
@@ -70,9 +69,9 @@ def test_a_pipeline_is_soon_split_if_plain_writes_keep_changing_some_of_its_keys
 
 
 def test_a_forbidden_command_fails_alone() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk", read=[""], write=["own"])
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         replies = await client.ask(*[("HINCRBY", "other" if n == 20 else "own", "n", 1) for n in range(65)])
         assert replies.pop(20).startswith("-NOPERM")
         assert replies == [*range(1, 65)]
@@ -84,10 +83,10 @@ def test_a_forbidden_command_fails_alone() -> None:
 def test_a_token_is_charged_for_each_merged_command(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
     monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk")
         await ports.limit("desk", **{limit: 30 * value})
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         assert await client.ask(*[("HINCRBY", "position", "n", 1)] * 30) == [*range(1, 31)]
         assert "is limited to" in (await client.ask(("HINCRBY", "position", "n", 1)))[0]
 
@@ -99,10 +98,10 @@ def test_a_pipeline_that_is_split_is_charged_once(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
     pair = ("HINCRBY", "own", "n", 1), ("HLEN", "own")
 
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk", read=[""], write=["own"])
         await ports.limit("desk", **{limit: value})
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         replies = await client.ask(*pair * 7, ("HINCRBY", "not", "n", 1), pair[1], *pair * 7)
         assert replies.pop(14).startswith("-NOPERM")
         assert {type(reply) for reply in replies} == {int}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from tests.api.load.ports import with_ports
+from tests.api.resp.client import PatientClient
 from tests.api.resp.lua import test_execution
-from tests.api.resp.patient_client import PatientClient
 from tests.api.resp.test_databases import ask, connect
 from tests.api.resp.wire import replies_of
+from tests.api.served_node import with_ports
 
 run = test_execution.run
 
@@ -47,7 +47,7 @@ def test_a_monitor_needs_to_read_everything_and_sees_no_secrets():
     async def scenario(ports):
         await ports.create("reader", read=[""])
         await ports.create("app", read=["a"], write=[""])
-        monitor, client = [await PatientClient.logged_in(ports, name) for name in ("reader", "app")]
+        monitor, client = [await ports.redis(name, PatientClient) for name in ("reader", "app")]
         assert (await ask(client, "MONITOR")).startswith("-NOPERM")
         assert await ask(monitor, "MONITOR") == b"OK"
         monitor.client.received, token = b"", ports.secrets["app"]

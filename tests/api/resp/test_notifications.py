@@ -9,13 +9,13 @@ from contextlib import closing
 
 import pytest
 
-from tests.api.auth.test_access import AuthNode
+from tests.api.conversation import until
+from tests.api.resp.client import PatientClient, connections_of
 from tests.api.resp.lua import test_execution
-from tests.api.resp.node import connections_of
-from tests.api.resp.patient_client import PatientClient, until
 from tests.api.resp.random_commands import TEMPLATES, Generator, is_accepted
 from tests.api.resp.test_databases import ask, connect
 from tests.api.resp.wire import Wire, replies_of
+from tests.api.served_node import ServedNode
 from vaultdb import limits
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.commands import COMMANDS
@@ -130,7 +130,7 @@ def test_a_token_sends_events_only_for_its_keys(run):
         assert await events(listener, root) == []
         await ask(listener, "RESET")
 
-    run(scenario, AuthNode())
+    run(scenario, ServedNode())
 
 
 def test_a_transaction_with_too_many_events_still_commits(run):

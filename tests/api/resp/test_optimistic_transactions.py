@@ -9,12 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
-from tests.api.resp.patient_client import PatientClient
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, PatientClient, connections_of, scenario
 from tests.api.resp.wire import encoded, replies_of
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import OnValues, ReadValues
@@ -86,9 +84,9 @@ def test_collections_are_read_linearizably_in_database_1(lines: str) -> None:
 
 @pytest.mark.parametrize("read", ["HGET r/h f", "GETSET r/s 2", "GETDEL r/s", "SET r/s 2 GET"])
 def test_a_block_that_reads_plain_values_neither_conflicts_nor_reads_its_other_keys(read: str) -> None:
-    async def run(ports: Ports) -> None:
+    async def run(ports: ServedNode) -> None:
         await ports.create("desk", read=["r/"], write=[""])
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         ports.before_write = lambda: ports.backends.write(commands.put([(b"r/h", b'{"f":"1"}'), (b"r/s", b"1")]))
         for watched, other, reply in (("r/x", "r/x", [b"1", b"OK"]), ("r/x", "w", [b"1", b"OK"]), ("r/s", "w", None)):
             block = ("WATCH", watched), ("MULTI",), read.split(), ("SET", other, 1), ("EXEC",)

@@ -7,9 +7,9 @@ import pytest
 
 from bench.chaos.page_owners import page_faults
 from tests.api.node import LoopNode
-from tests.api.resp.node import Connection
+from tests.api.resp.client import Client
 from tests.api.resp.page_cache import forget_pages
-from tests.api.resp.wire import encoded, replies_of
+from tests.api.resp.wire import replies_of
 from tests.btree.store import use_tiny_pages
 from vaultdb import limits
 from vaultdb.api.gateway.pages import StoredPages
@@ -29,7 +29,7 @@ from vaultdb.versions import NEWEST
 ITEMS = [b"item %05d" % number for number in range(1_000)]
 
 
-class Port(Connection):
+class Port(Client):
     """A connection that starts each request without cached pages, and checks the owners of all pages after it."""
 
     async def ask(self, *request):
@@ -37,8 +37,7 @@ class Port(Connection):
 
     async def ask_all(self, *requests):
         forget_pages()
-        self.client.received = b""
-        self.protocol.data_received(b"".join(encoded(*request) for request in requests))
+        self.send(*requests)
         async with asyncio.timeout(120):
             while self.protocol.dispatcher.is_busy or len(replies_of(self.client.received)) < len(requests):
                 await asyncio.sleep(0.001)

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from tests.api.resp import test_pages
-from tests.api.resp.node import Connection
+from tests.api.resp.client import Client
 from tests.api.resp.page_cache import forget_pages
 from tests.api.resp.test_pages import Port
 from tests.api.resp.wire import encoded, replies_of
@@ -102,7 +102,7 @@ async def test_a_pipeline_fetches_its_pages_in_batches(port, line, reply_of):
 async def test_the_writes_of_many_connections_fetch_their_pages_together(port):
     await port.create("zset")
     port.connections.connections_max = 100
-    others = [Connection(connections=port.connections) for _ in range(64)]
+    others = [Client(connections=port.connections) for _ in range(64)]
     forget_pages()
     port.round_trips = port.fetched = 0
     for other, member in zip(others, SCATTERED, strict=False):

@@ -11,12 +11,12 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
+from tests.api.conversation import turns, until
 from tests.api.node import LoopNode
+from tests.api.resp.client import PatientClient, connections_of
 from tests.api.resp.lua import test_execution
 from tests.api.resp.lua.test_execution import Client, Run
-from tests.api.resp.node import connections_of, turns
-from tests.api.resp.patient_client import PatientClient, until
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.model.node import write
 from vaultdb.api.resp import blocking
@@ -72,9 +72,9 @@ def test_a_transaction_commits_beside_a_feed_and_releases_it(attempts: list[TxnA
 
 
 def test_a_key_that_the_token_may_only_read_is_held_too(attempts: list[TxnAttempt]) -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk", read=[""], write=["book"])
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         async with feed(ports):
             assert (await client.ask(*BOOK))[-1][1] == 1
         assert 2 < len(attempts) <= 8, "a window may end early on a busy machine"

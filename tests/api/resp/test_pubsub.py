@@ -9,9 +9,9 @@ from typing import cast
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.api.conversation import turns
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of, turns
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, connections_of, scenario
 from tests.api.resp.wire import Request, Wire, replies_of
 from tests.time_slices import most_per_iteration
 from vaultdb.api.auth.authenticator import Authenticator

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.api.conversation import until
 from tests.api.resp.lua import test_execution
-from tests.api.resp.patient_client import until
 from tests.api.resp.test_databases import connect
 from vaultdb import limits
 from vaultdb.api.resp import session

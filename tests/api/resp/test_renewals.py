@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.api.node import LoopNode
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, scenario
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, ScriptJob
 from vaultdb.kv import commands

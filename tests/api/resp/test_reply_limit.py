@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.api.node import LoopNode
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, scenario
 from vaultdb import limits
 from vaultdb.api.resp.pipeline import PipelineBatch
 from vaultdb.api.resp.replies import REPLY_TOO_LARGE

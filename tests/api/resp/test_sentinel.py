@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from tests.api.conversation import turns
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
-from tests.api.resp.test_dispatcher import Client, scenario
+from tests.api.resp.client import Client, connections_of, scenario
 from tests.api.resp.wire import Request, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
@@ -70,12 +69,6 @@ def probes(monkeypatch: pytest.MonkeyPatch) -> dict[str, bool | None]:
     return results
 
 
-async def turns() -> None:
-    """Let the sentinel run several periodic checks."""
-    for _ in range(100):
-        await asyncio.sleep(0)
-
-
 def clients_of(node: MemberNode, count: int) -> list[Client]:
     connections = connections_of(node)
     return [Client(node, connections) for _ in range(count)]
@@ -88,7 +81,7 @@ def fields(reply: list[bytes], *names: str) -> list[str]:
 
 async def received_messages(client: Client) -> list[bytes]:
     """Return the payloads of the messages that have arrived since the client's last request or this call."""
-    await turns()
+    await turns(100)
     received, client.client.received = client.client.received, b""
     return [reply[-1] for reply in replies_of(received) if reply[0].endswith(b"message")]
 
@@ -173,21 +166,21 @@ def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
         await stale.ask(("SELECT", 2))
         for _ in range(2):
             node.failing_checks = sentinel.FAILED_CHECKS_MAX - 1
-            await turns()
+            await turns(100)
             assert (node.failing_checks, idle.client.is_closed) == (0, False)
         node.is_paused = True
         await writer.ask(("SET", "a", 1), ("APPEND", "a", 2))
         node.failing_checks = 1_000
-        await turns()
+        await turns(100)
         assert [one.client.is_closed for one in (idle, writer, stale)] == [True, False, False]
         node.is_paused = False
         node.release()
-        await turns()
+        await turns(100)
         assert (replies_of(writer.client.received), writer.client.is_closed) == ([b"OK"], True)
         later = Client(node, idle.connections)
         assert (await later.ask(("GET", "a")), later.client.is_closed) == ([b"1"], False)
         node.failing_checks = 0
-        await turns()
+        await turns(100)
         assert await later.ask(ADDRESS) == [ME]
 
     scenario(run)
@@ -231,7 +224,7 @@ def test_clients_move_to_a_node_that_writes_or_else_to_one_that_reads(is_ready, 
         assert await client.ask(ADDRESS) == [ME]
         node.failing_checks, node.full_disks = 0 if is_ready else 1_000, full_disks
         probes.update(dict.fromkeys(unready, False))
-        await turns()
+        await turns(100)
         assert client.client.is_closed == (named != b"db0")
         later = Client(node, client.connections)
         assert (await later.ask(ADDRESS))[0][0] == named
@@ -248,7 +241,7 @@ def test_a_node_that_is_cut_off_names_the_others_in_turn(probes) -> None:
         probes.update(db1=None, db2=None)
         client = Client(node)
         assert (await client.ask(ADDRESS))[0].startswith("-CLUSTERDOWN"), "it may be only an election"
-        await turns()
+        await turns(100)
         assert {(await client.ask(ADDRESS))[0][0] for _ in range(2)} == {b"db1", b"db2"}
 
     scenario(run)

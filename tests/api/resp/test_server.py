@@ -10,7 +10,7 @@ import pytest
 
 from bench.harness.ports import free_ports
 from tests.api.node import LoopNode
-from tests.api.resp.node import connections_of
+from tests.api.resp.client import connections_of
 from tests.api.resp.wire import Wire, encoded
 from tests.api.server import ApiServer
 from tests.processes import wait_until
@@ -63,10 +63,9 @@ def test_http_is_served_even_if_the_resp_port_is_in_use() -> None:
 
 
 def test_a_stop_answers_what_was_sent_and_ends_idle_connections(own: ApiServer) -> None:
-    assert own.siblings is not None
     idle, writer = Wire(own.native_port), Wire(own.native_port)
     assert idle.ask("PING") == b"PONG"
-    own.siblings.backends.failure = Unknown("silence")
+    own.backends.failure = Unknown("silence")
     writer.socket.sendall(encoded("SET", "k", "v") + encoded("PING"))
     wait_until(lambda: own.request("GET", "/status").json["api"]["operations"] > 0, "the write is in progress")
     assert own.stop() == ExitCode.CLEAN

@@ -7,10 +7,11 @@ from collections import Counter
 
 import pytest
 
-from tests.api.load.ports import Ports, with_ports
+from tests.api.conversation import until
 from tests.api.node import LoopNode
-from tests.api.resp.patient_client import PatientClient, until
+from tests.api.resp.client import PatientClient
 from tests.api.resp.wire import Request
+from tests.api.served_node import ServedNode, with_ports
 from vaultdb.api.resp.txn import tickets
 from vaultdb.kv import commands
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS, NEWEST
@@ -68,10 +69,10 @@ def test_a_dead_node_holds_up_only_its_keys_and_only_for_its_turn(prefix: Reques
 
 
 def test_a_token_takes_no_turn_at_a_key_that_it_may_only_read() -> None:
-    async def scenario(ports: Ports) -> None:
+    async def scenario(ports: ServedNode) -> None:
         await ports.create("desk", read=[""], write=["own"])
         give_turn_to_a_dead_node(ports, b"h")
-        client = await PatientClient.logged_in(ports, "desk")
+        client = await ports.redis("desk", PatientClient)
         assert (await client.ask(("MULTI",), ("HLEN", "h"), ("HSET", "own", "f", 1), ("EXEC",)))[-1] == [0, 1]
 
     with_ports(scenario)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import redis
 
-from tests.api.load.ports import with_ports
+from tests.api.resp.client import PatientClient
 from tests.api.resp.lua import test_execution
-from tests.api.resp.patient_client import PatientClient
 from tests.api.resp.test_databases import ask, connect
+from tests.api.served_node import with_ports
 from vaultdb import limits
 
 run = test_execution.run
@@ -76,7 +76,7 @@ def test_an_error_gives_the_remedy(run):
 
 def test_only_clients_that_have_logged_in_count():
     async def scenario(ports):
-        client = await PatientClient.logged_in(ports, "root")
+        client = await ports.redis("root", PatientClient)
         await ask(client, "PFADD k v", "RESET", "LCS a b")
         assert [(one["command"], one["client"]) for one in client.connections.unsupported.status()] == [
             ("PFADD", "root")

@@ -8,14 +8,12 @@ import threading
 
 import pytest
 
-from tests.api.links import ME, SETTINGS, ScriptedLink, turn
+from tests.api.links import ME, SETTINGS, ScriptedLink, ScriptedNode, turn
 from tests.api.ranges import RangeNode, with_range_node
 from tests.kv.node import Node
 from tests.kv.test_pieces import staged
 from tests.processes import PATIENCE_S
 from vaultdb import limits
-from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.kv import commands
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
@@ -61,8 +59,7 @@ def test_the_api_does_not_time_out_a_write_during_a_stall() -> None:
     async def run() -> None:
         table, outcomes = AppliedTable(mmap.mmap(-1, 64)), []
         links = ScriptedLink(), ScriptedLink()
-        loop = asyncio.get_running_loop()
-        gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=table)
+        gateway = ScriptedNode(*links, applied=table).gateway
         began_ns = monotonic_ns()
         gateway.propose([commands.delete([b"a"])], outcomes.extend)
         await turn()
@@ -79,8 +76,7 @@ def test_the_api_does_not_time_out_a_write_during_a_stall() -> None:
 def test_the_status_does_not_wait_for_a_stall(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         table, links = AppliedTable(mmap.mmap(-1, 64)), (ScriptedLink(), ScriptedLink())
-        loop = asyncio.get_running_loop()
-        gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=table)
+        gateway = ScriptedNode(*links, applied=table).gateway
         for number, answering in enumerate((links, links[:1])):
             statuses = asyncio.ensure_future(gateway.process_statuses())
             await asyncio.sleep(0)
@@ -96,8 +92,7 @@ def test_the_status_does_not_wait_for_a_stall(monkeypatch: pytest.MonkeyPatch) -
 def test_the_first_status_waits_for_a_stall_instead_of_reporting_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         table, links = AppliedTable(mmap.mmap(-1, 64)), (ScriptedLink(), ScriptedLink())
-        loop = asyncio.get_running_loop()
-        gateway = Gateway(loop, *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=table)
+        gateway = ScriptedNode(*links, applied=table).gateway
         table.publish_stall(monotonic_ns(), 1 << 62)
         statuses = asyncio.ensure_future(gateway.process_statuses())
         for link in links:

@@ -13,10 +13,11 @@ from typing import Any
 
 import pytest
 
-from tests.api.auth.test_access import AuthNode
 from tests.api.node import LoopNode
-from tests.api.resp.node import Connection, connections_of
-from tests.api.resp.wire import Request, encoded, replies_of
+from tests.api.resp import client as resp_client
+from tests.api.resp.client import connections_of
+from tests.api.resp.wire import Request, replies_of
+from tests.api.served_node import ServedNode
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
@@ -33,13 +34,12 @@ CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key)
 NO_SCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
 
 
-class Client(Connection):
+class Client(resp_client.Client):
     async def ask(self, *request: bytes | str | int) -> Any:
         return (await self.ask_all([request]))[0]
 
     async def ask_all(self, requests: Sequence[Request]) -> list[Any]:
-        self.client.received = b""
-        self.protocol.data_received(b"".join(encoded(*request) for request in [*requests, ("ECHO", "the end")]))
+        self.send(*requests, ("ECHO", "the end"))
         while not self.client.received.endswith(b"the end\r\n"):
             await asyncio.sleep(0.001)
         return replies_of(self.client.received)[:-1]
@@ -71,7 +71,7 @@ def run() -> Iterator[Run]:
 
         async def run_scenario(scenario: Scenario, node: LoopNode) -> None:
             connections = connect(node)
-            connections.authenticator = node.authenticator if isinstance(node, AuthNode) else None
+            connections.authenticator = node.authenticator if isinstance(node, ServedNode) else None
             async with asyncio.timeout(10 * PATIENCE_S):
                 await scenario(Client(node, connections))
 
@@ -367,7 +367,7 @@ def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None
 
 async def log_in(client: Client) -> None:
     """Log in with a token that may read and write `own:`, and read `public:`."""
-    assert isinstance(client.node, AuthNode)
+    assert isinstance(client.node, ServedNode)
     spec = TokenSpec(name="app", read=["own:", "public:"], write=["own:"])
     assert await client.ask("AUTH", (await client.node.root.create_token(spec))["token"]) == b"OK"
 
@@ -384,7 +384,7 @@ def test_rights_apply_to_computed_keys(run: Run, earlier: int, call: str) -> Non
         assert await client.ask("EXISTS", "own:1", "own:done") == 0
         assert await client.ask("EVAL", f"{allowed} return 1", 0) == 1
 
-    run(scenario, AuthNode())
+    run(scenario, ServedNode())
 
 
 def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
@@ -395,7 +395,7 @@ def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
             answer = await client.ask("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, *line.split())
             assert bool(answer) == (line in allowed), line
 
-    run(scenario, AuthNode())
+    run(scenario, ServedNode())
 
 
 # Hashes.

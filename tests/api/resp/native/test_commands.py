@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from tests.api.node import LoopNode
-from tests.api.resp.test_dispatcher import Client, replies_of, scenario
+from tests.api.resp.client import Client, scenario
+from tests.api.resp.wire import replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.resp.native import grammar, reads

@@ -5,19 +5,16 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
-from typing import Any, cast
+from typing import Any
 
 import hiredis
 import pytest
 
 from tests.api.conversation import MemoryTransport
 from tests.api.ranges import RangeNode, settle, with_range_node
-from tests.api.resp.node import IDENTITY
+from tests.api.resp.client import connections_of
 from tests.api.resp.wire import comparable, encoded
 from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
-from vaultdb.api.model.node import Node
-from vaultdb.api.resp.connection import RedisConnections
-from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.kv.store import LEASE_REVOKED, TTL_EXPIRED
 from vaultdb.runtime.clock import monotonic_ns
 
@@ -31,10 +28,7 @@ class Reader(MemoryTransport):
 
     def __init__(self, node: RangeNode, protocol: int = 3) -> None:
         super().__init__()
-        gateway = node.gateway
-        self.connections = RedisConnections(
-            cast(Node, gateway), PubSubBroker(gateway.revision, gateway.changes), IDENTITY, 10, 1_000
-        )
+        self.connections = connections_of(node.gateway)
         self.protocol = self.connections()
         self.protocol.connection_made(self)
         self.answers: list[Any] = []
