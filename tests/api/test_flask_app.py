@@ -16,6 +16,7 @@ from vaultdb.api.flask_app import BlockingStream, HistoryPlan, RequestKind, Scan
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.errors import Unauthorized
+from vaultdb.kv import commands
 from vaultdb.kv.retention import PrefixRule
 
 
@@ -76,6 +77,14 @@ def test_the_service_answers_requests_for_ranges_and_history() -> None:
     with client.get("/watch") as reply:
         assert reply.data == b"ab"
     service.close.assert_called_once()
+
+
+def test_a_service_gets_nothing_that_its_protocol_lacks() -> None:
+    service = mock.Mock(spec=["write", "open"], **{"write.side_effect": Unauthorized("no")})
+    client = create_app(service).test_client()
+    assert client.get("/keys?elements=true", headers={"Accept": "application/x-ndjson"}).status_code == 400
+    client.post("/txn", json={"then": [{"put_string": "k", "value": '{"a":"b"}'}]})
+    assert service.write.call_args.args[0].then[0][:3] == (commands.PUT, b"k", b'{"a":"b"}')
 
 
 def test_enter_guards_the_api_but_not_public_or_added_routes() -> None:

@@ -35,7 +35,7 @@ from vaultdb.api.model.results import Digest, Fields, ReadResult, WriteResult
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.model.watches import WatchSpec
 from vaultdb.errors import BadRequest
-from vaultdb.kv.commands import Command
+from vaultdb.kv.commands import Command, without_marks
 from vaultdb.wire import ipc
 
 ADMIN_OPERATIONS = {
@@ -178,7 +178,10 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
     @app.before_request
     def refuse_searches() -> None:
         """A service builds the pages of a scan itself, so it would ignore a filter."""
-        if request.endpoint == "ranges.scan" and (given := request.args.keys() & {"match", "type", "backlog"}):
+        refused = {"match", "type", "backlog"}
+        if not hasattr(service, "log_time_ms") or request.args.keys() & {"at", "at_revision"}:
+            refused.add("elements")  # An export then asks again without it.
+        if request.endpoint == "ranges.scan" and (given := request.args.keys() & refused):
             raise BadRequest(f"{min(given)}= is not supported by this application; send the request to a node")
 
     @app.after_request
@@ -193,6 +196,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
 def _batch(headers: WriteHeaders, body: BatchItems) -> HttpResponse:
     if headers.idempotency_key is not None:
         headers.idempotency_key.nth(len(body) - 1)  # This checks the longest derived key.
+    body = [(kind, key, revision, command and without_marks(command)) for kind, key, revision, command in body]
     return batches.response(g.caller.node.service.batch(body, headers.idempotency_key))
 
 
@@ -236,7 +240,7 @@ class _ServiceNode:
     async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
         if type(command) is HoldingTxn:  # A service does not know its first comparison. The client then does without.
             raise BadRequest('the field "hold" is not supported by this application; send the request to a node')
-        return self.service.write(command, queued=queued, once=idempotency_key)
+        return self.service.write(without_marks(command), queued=queued, once=idempotency_key)
 
     async def members(self, *, is_stale: bool) -> Fields:
         return self.service.admin(AdminRequest("members_here" if is_stale else "members", None))
