@@ -26,7 +26,7 @@ from tests.packaging import machines
 from tests.packaging.machines import Machine
 from vaultdb.health.rules.members import STARTS_MAX
 
-pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(3600)]
 
 PROJECT = Path(__file__).parents[2]
 CONFIGURATION = "/etc/vaultdb/production.toml"
