@@ -74,9 +74,9 @@ def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy
 
 
-def run_in(build: Path, *arguments: str) -> str:
+def run_in(directory: Path, *arguments: str) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    done = subprocess.run([sys.executable, *arguments], cwd=build, env=environment, capture_output=True, text=True)
+    done = subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-8_000:]
     return done.stdout
 
@@ -99,7 +99,8 @@ def test_the_tests_pass_on_the_compiled_build(build: Path, selection: list[str])
 @pytest.mark.system
 @pytest.mark.long
 @needs_build
-def test_the_compiled_build_survives_chaos(build: Path) -> None:
+def test_the_compiled_build_survives_chaos(build: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
-    run_in(build, "-m", "bench", "chaos", "--minutes", "1.5")
+    monkeypatch.setenv("BENCH_PROGRAM", str(build))  # The campaign itself needs the checkout, for earlier releases.
+    run_in(PROJECT, "-m", "bench", "chaos", "--minutes", "1.5")
