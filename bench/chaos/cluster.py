@@ -12,7 +12,8 @@ from typing import Any
 
 from bench.chaos.operator import ChaosOperator
 from bench.chaos.page_owners import page_faults
-from bench.harness.cluster import ROOT, TIMEOUT_MS
+from bench.harness.builds import PROGRAM
+from bench.harness.cluster import TIMEOUT_MS
 from bench.harness.machines import MachineAddress, MachineCluster, missing_requirement
 from vaultdb.limits import MIB
 from vaultdb.net import tokens
@@ -79,7 +80,7 @@ class OperatedCluster(MachineCluster):
         super().start()
         for node in sorted(self.members):
             self.stop_service(node)
-            self.install(node, ROOT)
+            self.install(node, PROGRAM)
             self.run(node)
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while (unready := self.unready_members()) and ms_until(deadline_ns) > 0:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, FaultScope, fault
-from bench.harness.cluster import ROOT
+from bench.harness.builds import PROGRAM
 from bench.harness.machines import RELEASED
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB
@@ -74,7 +74,7 @@ def other_release(scope: FaultScope) -> Iterator[str]:
         _restart_with(scope, node, program)
     yield f"restarts with {RELEASED}"
     for node in scope.nodes:
-        _restart_with(scope, node, ROOT)
+        _restart_with(scope, node, PROGRAM)
 
 
 @fault(ALL, lasts_s=(0.0, 0.0), disables_nodes=False)
