@@ -213,7 +213,7 @@ def record_message(scope: bytes, keys: Sequence[bytes], events: Iterable[Event])
 def parse_record(message_key: bytes, record: bytes) -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
     """Return the keys of a record and their events. Clients can write the message too, so it may be invalid."""
     scope = message_key[len(limits.MESSAGE_PREFIX) : -len(RECORD_SUFFIX)]
-    with suppress(msgspec.DecodeError, UnicodeError, IndexError):
+    with suppress(msgspec.DecodeError, UnicodeError, IndexError, OverflowError):  # mypyc overflows on a huge index.
         keys, events = _RECORD.decode(record)
         if all(key.startswith(scope) and len(key) <= limits.KEY_BYTES_MAX for key in keys):
             return keys, [(keys[number], name.encode()) for number, name in events]
