@@ -23,7 +23,7 @@ BUGS = {
     "a revert restores no deletion": (
         revert,
         "_undo_operation",
-        lambda one: Key(one.key).put(one.before.value or one.after.value),
+        lambda one, _is_string: Key(one.key).put(one.before.value or one.after.value),
     ),
 }
 
