@@ -112,7 +112,9 @@ BUGS = {
         "LimitedClient", AuthorizedNode.propose, "refusals |= ", "self._node.propose(commands, len); refusals |= "
     ),
     "a mirror keeps deleted keys": Bug("Mirror", MirrorState._apply, "self.values.pop(key, None)", "pass"),
-    "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == BOUND_FIELDS", "False"),
+    "an increment drops the ttl": Bug(
+        "redis_keys", PendingTransaction.increment, "len(versioned) == BOUND_FIELDS", "False"
+    ),
     "a reverse scan runs forwards": Bug("scan", Client.scan, "limit, reverse, keys_only", "limit, False, keys_only"),
     "tomorrow means now": Bug(
         "future", history.HistoryClient._revisions_at, "time_ms > now_ms + _CLOCK_SKEW_MS_MAX", "False"
