@@ -57,6 +57,7 @@ _RELEASE_TESTS = (
     # The campaigns and their tools.
     "tests/bench/",
     "tests/fuzzing/",
+    "tests/released/test_version_8.py",
     "tests/simulation/",
     *(
         f"tests/system/test_{name}.py"

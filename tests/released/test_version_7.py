@@ -1,21 +1,17 @@
 """A cluster of release 0.4.0 is upgraded under load, and gets collections only with version 7 of the commands."""
 
-import subprocess
-import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
 from bench.harness.cluster import ROOT
-from tests.api.resp.wire import Wire
 from tests.patient import PatientCluster
-from tests.processes import PATIENCE_S, wait_until
+from tests.processes import PATIENCE_S
 from tests.released import state
+from tests.released.load import Load, archiving, ask
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
-from tests.system.test_archive import report_of, wait_for_report
+from tests.system.test_archive import wait_for_report
 from vaultdb import Client
 from vaultdb.client import TEXT
 
@@ -36,64 +32,19 @@ ADDITIONS = [
 ]
 
 
-def ask(cluster, node, *requests):
-    with closing(Wire(cluster.ports(node)["native"])) as wire:
-        return wire.ask_all(requests)
-
-
 def client_of(cluster):
     addresses = [f"{cluster.host}:{cluster.ports(node)['http']}" for node in range(cluster.nodes)]
     return Client(addresses, codec=TEXT, timeout_s=PATIENCE_S)
 
 
-class Load:
-    """A thread for each node, which changes a shared hash and a tape. Redis commands are never sent again."""
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.counts = [0] * cluster.nodes
-        self.pauses = [threading.Lock() for _ in self.counts]
-        self._stop = threading.Event()
-
-    def __enter__(self):
-        self._stop.clear()
-        self._pool = ThreadPoolExecutor(self.cluster.nodes)
-        self._workers = [self._pool.submit(self._work, node) for node in range(self.cluster.nodes)]
-        return self
-
-    def __exit__(self, *_):
-        self._stop.set()
-        self._pool.shutdown()
-        for worker in self._workers:
-            worker.result()
-
-    def wait_for_writes(self):
-        for node, (worker, count) in enumerate(zip(self._workers, self.counts[:], strict=True)):
-            wait_until(lambda: worker.done() or self.counts[node] > count + 2, f"node{node} writes")  # noqa: B023
-
-    def _work(self, node):
-        with client_of(self.cluster) as client:
-            while not self._stop.wait(0.05):
-                count = self.counts[node] + 1
-                block = ("MULTI",), ("HGET", "hash", node), ("GETSET", node, count), ("EXEC",)
-                with self.pauses[node]:
-                    first, *_, last = ask(self.cluster, node, ("HINCRBY", "hash", node, 1), *block)
-                assert (first, last) == (count, [b"%d" % count, b"%d" % (count - 1)])
-                assert client.append(f"tape{node}/", str(count)) == count
-                self.counts[node] = count
-
-
-@contextmanager
-def archiving(cluster, program, archive):
-    options = "--config", str(cluster.config_path), "--set", f"backup.archive={archive}"
-    with subprocess.Popen([sys.executable, str(program / "launcher.py"), "archive", *options]) as archiver:
-        try:
-            yield
-            wait_for_report(cluster, "index", cluster.full_status(cluster.leader())["commit_index"])
-            assert not report_of(cluster).get("gap_ms")
-        finally:
-            archiver.terminate()
-    assert archiver.returncode == 0
+def write(cluster, client, counts, node):
+    """Change a shared hash and a tape. Redis commands are never sent again."""
+    count = counts[node] + 1
+    block = ("MULTI",), ("HGET", "hash", node), ("GETSET", node, count), ("EXEC",)
+    first, *_, last = ask(cluster, node, ("HINCRBY", "hash", node, 1), *block)
+    assert (first, last) == (count, [b"%d" % count, b"%d" % (count - 1)])
+    assert client.append(f"tape{node}/", str(count)) == count
+    counts[node] = count
 
 
 def check_data(cluster, counts):
@@ -115,30 +66,31 @@ def check_data(cluster, counts):
 
 def test_an_upgrade_under_load_keeps_hashes_tapes_and_the_archive_and_adds_collections(tmp_path):
     older, archive = check_out(HERE / "1309288d", tmp_path / "older"), tmp_path / "archive"
-    with MixedNodes(3, older) as cluster:
+    with MixedNodes(3, older) as cluster, client_of(cluster) as client:
         ask(cluster, 0, ("MSET", 0, 0, 1, 0, 2, 0), ("HSET", "hash", 0, 0), ("HSET", "large", "first", LARGE))
         assert ask(cluster, 0, ("EXPIRE", "hash", 86_400), ("EXPIRE", "large", 86_400)) == [1, 1]
         assert ask(cluster, 0, ("SET", "job", "a"), RESENT) == [b"OK", b"a"]
-        load = Load(cluster)
+        counts = [0] * cluster.nodes
+        load = Load(cluster, partial(write, cluster, client, counts))
         with archiving(cluster, older, archive), load:
             wait_for_report(cluster, "check_ms")
             for node in sorted(range(3), key=cluster.leader().__eq__):
-                with load.pauses[node]:
+                with load.paused(node):
                     cluster.replace(node, ROOT)
                 assert ask(cluster, node, RESENT) == [b"a"]
                 for reply in ask(cluster, node, *ADDITIONS):
                     assert "`vaultdb cluster upgrade`" in reply
-                load.wait_for_writes()
+                load.wait_for_progress()
         cluster.digests()
 
         with archiving(cluster, ROOT, archive), load:
             state.upgrade(cluster)
-            load.wait_for_writes()
+            load.wait_for_progress()
             assert ask(cluster, 1, *ADDITIONS) == [len(ITEMS), [b"list", ITEMS[0]], 1, 1, b"1-1", 1, 1, 1]
-        check_data(cluster, load.counts)
+        check_data(cluster, counts)
         cluster.digests()
 
     restored = PatientCluster(1)
     restored.launch("restore", str(archive))
     with restored:
-        check_data(restored, load.counts)
+        check_data(restored, counts)
