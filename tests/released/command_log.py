@@ -1,0 +1,123 @@
+"""Records what the state machine does with each kind of command of version 8.
+
+Data directories cannot show this, because the results of commands, the waiting line and unfinished uploads do not last.
+`python -m tests.released.command_log` writes this file to the folder of the newest version, such as commands_8:
+
+log.json    the formats in use, and the log entries: for each, its time, its packed requests in hex, and its effects
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from tests.kv.node import Node
+from tests.kv.test_page_table import create
+from tests.kv.test_pieces import TXN, in_pieces
+from tests.released.documents import Document, text_of
+from tests.released.releases import HERE
+from vaultdb.kv import commands as c
+from vaultdb.kv import page_table
+from vaultdb.kv.pages import Summary
+from vaultdb.kv.pieces import UPLOAD_MS
+from vaultdb.kv.store import FAILED, STRING_MARK
+from vaultdb.kv.turns import hash_keys
+from vaultdb.versions import NEWEST
+from vaultdb.wire.codec import pack, unpack
+
+LOG = "log.json"
+FOLDERS = sorted(path.parent for path in HERE.glob(f"*/{LOG}"))
+_JSON = b'{"a":"1"}'
+_TURN_MS, _WAIT_MS = 500, 10_000
+
+Entry = tuple[int, list[Any]]
+"""The time since the previous entry in ms, and the commands."""
+
+
+def effects(node: Node, time_ms: int, requests: bytes) -> Document:
+    """Apply an entry. Return its results without error messages, its events, and a digest of the whole state."""
+    node.store.events.clear()
+    results = node.entry(*unpack(requests), at=time_ms)
+    state = sorted(node.store.data.items()), sorted(node.store.bookkeeping.items())
+    return {
+        "results": _text([[*result[:4], result[4][0]] if result[1] == FAILED else result for result in results]),
+        "events": _text(node.store.events),
+        "holds": _text((node.machine.take_news() or [[]])[0]),
+        "state": hashlib.sha256(pack(state)).hexdigest(),
+    }
+
+
+def _text(value: Any) -> str:
+    return repr(unpack(pack(value)))
+
+
+def record(folder: Path) -> None:
+    node, entries, time_ms = Node(in_use=NEWEST), [], 0
+    for pause_ms, commands in (*_marked_strings(), *_pieces(), *_holds_and_waiters(), *_garbage()):
+        time_ms += pause_ms
+        requests = pack([*enumerate(commands, 1)])
+        entries.append({"time_ms": time_ms, "requests": requests.hex(), "effects": effects(node, time_ms, requests)})
+    folder.mkdir(exist_ok=True)
+    (folder / LOG).write_text(text_of({"in_use": NEWEST._asdict(), "entries": entries}) + "\n", encoding="utf-8")
+
+
+def _marked_strings() -> Iterator[Entry]:
+    yield 1, [[c.PUT, [b"plain", _JSON], STRING_MARK], [c.PUT, [b"brief", _JSON], 50, 0, STRING_MARK]]
+    yield 1, [c.txn([], [c.op_put_string(b"stored", _JSON), c.op_expire(b"plain", 50), c.op_get(b"plain")])]
+    yield 1, [c.txn([], [c.op_get(b"stored"), c.op_put(b"stored", _JSON), c.op_get(b"stored")])]
+    yield 50, []
+
+
+def _pieces() -> Iterator[Entry]:
+    *first, join_first = in_pieces()
+    *second, join_second = in_pieces(c.txn([], [c.op_delete(b"a")]), b"y")
+    yield 1, [*first, first[1], *second]
+    yield UPLOAD_MS - 1, [join_first, join_second]
+    yield 1, [join_second, join_first]
+    yield 1, in_pieces(TXN, b"p")[:-1]
+    yield 1, [[c.COLLECT, b"b"]]
+    *abandoned, join_abandoned = in_pieces(TXN, b"z")
+    yield 1, abandoned
+    yield UPLOAD_MS, [join_abandoned]
+
+
+def _holds_and_waiters() -> Iterator[Entry]:
+    def txn(target: int, operand: list[Any], *ops: Any) -> list[Any]:
+        others = [c.compare_revision(b"missing", 0)] if ops else []
+        return [c.TXN, [[b"jobs", target, c.EQUAL, operand], *others], ops, []]
+
+    def wait(instance: int) -> list[Any]:
+        return txn(c.WAIT, [instance, 1, _TURN_MS, _WAIT_MS, "list", [b"jobs"]])
+
+    def pop(instance: int) -> list[Any]:
+        return txn(c.TURN, [instance, 1, _TURN_MS, hash_keys([b"jobs"])], c.op_put(b"taken", b"%d" % instance))
+
+    hold = [9, 1, 1_000, b"written!", b"readhash", [b"from", b"to"]]
+    push = c.StoreOp(c.STORE, b"jobs", Summary("list", 3, 9).packed(0), bytes(16), 0, 0, 0)
+    yield 1, [wait(1), wait(2), wait(3), wait(1)]
+    yield 1, [txn(c.HOLD, hold)]
+    yield 1, [txn(c.HOLD, hold, push)]
+    yield 1, [pop(2), pop(1)]
+    yield _TURN_MS, [pop(4)]
+    yield 1, [pop(3), pop(4), wait(5)]
+    yield _WAIT_MS, [wait(6), c.delete([b"jobs"])]
+
+
+def _garbage() -> Iterator[Entry]:
+    def created(key: bytes, pages: int, **options: bool) -> Any:
+        return create(key, pages, **options)[1]
+
+    yield 1, [created(b"secret", 10), created(b"other", 250), c.delete([b"secret", b"other"])]
+    yield 1, [[c.COLLECT, b"secret"]]
+    yield 100, [created(b"small", 20)]
+    yield 1, [created(b"abandoned", 3, stages=True)]
+    yield page_table.RESERVATION_MS, []
+    yield 1, [c.put([(b"small", b"")])]
+    yield page_table.OWNER_CHECK_MS, [created(b"last", 1)]
+    yield 100, []
+
+
+if __name__ == "__main__":
+    record(HERE / f"commands_{NEWEST.commands}")
