@@ -32,6 +32,7 @@ MODULES = (
     "vaultdb.config",
     "vaultdb.client.admin",
     "vaultdb.client.http",
+    "vaultdb.tls",
     "vaultdb.cli",
     "vaultdb.api.extensions",
     "vaultdb.api.flask_app",
