@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
 
 from vaultdb.kv import rows
 from vaultdb.kv.store import (
@@ -169,16 +168,16 @@ class ReplicatedState:
         self.keys_written += count
         return count
 
-    def put_each(self, pairs: Sequence[list[bytes]]) -> range:
+    def put_each(self, pairs: list[list[bytes]]) -> range:
         """Like `put` for each [key, value], which gets its own revision. Return the revisions."""
-        first, count = self.revision + 1, len(pairs)
-        revisions = range(first, first + count)
-        keys, values = zip(*pairs, strict=True)
-        self.changes.update(zip(keys, zip(values, revisions, strict=True), strict=True))
-        self.events.extend(zip(revisions, repeat(self.clock_ms), pairs, strict=False))
-        self.revision += count
-        self.keys_written += count
-        return revisions
+        changes, events, clock_ms, revision = self.changes, self.events, self.clock_ms, self.revision
+        for pair in pairs:
+            revision += 1
+            changes[pair[0]] = (pair[1], revision)
+            events.append((revision, clock_ms, pair))
+        first, self.revision = self.revision + 1, revision
+        self.keys_written += len(pairs)
+        return range(first, revision + 1)
 
     def commit_revision(self, changes: Mapping[bytes, Versioned | None], cause: int = 0) -> None:
         """Apply `changes` as the next revision. They must not be empty, and their values must carry that revision.
