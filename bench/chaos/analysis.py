@@ -4,30 +4,27 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 from collections import Counter
 from collections.abc import Sequence
 
-from bench.chaos.nemesis import NemesisEvent
+from bench.chaos.nemesis import NOT_INJECTED, NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
 from bench.chaos.workload import collections, conflated, feed, hot_keys, limited, queued, scripts, transact
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
-from bench.harness.results import CampaignResult
+from bench.harness.results import CampaignResult, longest_gap_ms
 from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
-_RATE_MIN = 60
-"""The minimum number of operations per second in a valid run. Operations on hot keys and the puts of the quote feed do
-not count, because they come from separate loads.
+_OPERATIONS_MIN = 1_000
+"""The minimum number of operations in a valid run, which is enough for the rarest kind in the mix to come up several
+times. Operations on hot keys and the puts of the quote feed do not count, because they come from separate loads.
 """
-_KIND_RATE_MIN = 0.02
-"""The minimum number of operations of each kind per second in a valid run."""
-_FAULT_RATE_MIN = 0.05
-"""The minimum number of faults per second in a valid run."""
+_FAULT_SHARE_MIN = 0.25
+"""The minimum share of the planned faults that must have come about in a valid run."""
 
 
 def violations(run: ChaosRun) -> list[ConsistencyViolation]:
@@ -58,8 +55,7 @@ def analyze(run: ChaosRun) -> CampaignResult:
         if any(record.outcomes[kind, DONE] for record in run.records):
             problems.append(f"{kind} was executed, although the cluster does not use the format that it needs")
     seconds = (run.healing_ns - run.start_ns) / NS_PER_S
-    ends = sorted(item.returned_ns for item in operations if item.returned_ns and item.returned_ns < run.healing_ns)
-    gaps = [after - before for before, after in itertools.pairwise([run.start_ns, *ends, run.healing_ns])]
+    ends = [item.returned_ns for item in operations if item.returned_ns and item.returned_ns < run.healing_ns]
     figures = {
         "operations": len(operations),
         "operations_per_s": len(ends) / seconds,
@@ -69,7 +65,7 @@ def analyze(run: ChaosRun) -> CampaignResult:
         "revisions": run.revision,
         "events_of_watches": sum(len(trace.change_events) for trace in traces),
         "faults": run.fault_count,
-        "longest_gap_ms": max(gaps) / NS_PER_MS,
+        "longest_gap_ms": longest_gap_ms(ends, run.start_ns, run.healing_ns),
         "load_of_the_machine": os.getloadavg()[0],
     }
     return CampaignResult(figures, [*problems, *void_reasons(run)], run.seed)
@@ -92,26 +88,26 @@ def _events_around(violation: ConsistencyViolation, events: Sequence[NemesisEven
 
 
 def void_reasons(run: ChaosRun) -> list[str]:
-    """Returns a message for each minimum rate of operations or faults that the run missed. Such a run proves too
-    little, and fails as "void".
+    """Returns a message for each reason why the run proves too little, and fails as "void".
+
+    The minimums are counts, because a rate would judge the speed of the host instead of what the run has exercised.
     """
-    seconds = (run.healing_ns - run.start_ns) / NS_PER_S
     done: Counter[str] = Counter()
     for record in run.records:
         for (kind, outcome), count in record.outcomes.items():
             done[kind] += count if outcome == DONE else 0
     # Large commits are too expensive to be frequent. The check of progress requires one after the faults.
     exempt = (*run.unsupported, scripts.LARGE)
-    rare = {kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in exempt}
-    reasons = [f"void: only {count} of {kind}" for kind, count in rare.items()]
+    reasons = [f"void: no {kind} succeeded" for kind, count in done.items() if not count and kind not in exempt]
     separate = (*hot_keys.KINDS, *collections.KINDS, *scripts.KINDS, feed.KIND, queued.KIND)
     mixed = done.total() - sum(done[kind] for kind in separate)
-    if mixed < _RATE_MIN * seconds:
-        reasons.append(f"void: only {mixed} operations in {seconds:.0f} s")
+    if mixed < _OPERATIONS_MIN:
+        reasons.append(f"void: only {mixed} operations")
     if run.lease_holders is not None and not (run.lease_holders and run.local_reads):
         reasons.append("void: no follower answered reads under a read lease")
     if limited.KIND in done and not any(record.errors[Busy.code] for record in run.records):
         reasons.append("void: the limit refused no write")
-    if run.fault_count < _FAULT_RATE_MIN * seconds:
-        reasons.append(f"void: only {run.fault_count} faults in {seconds:.0f} s")
+    planned = run.fault_count + sum(NOT_INJECTED in event.text for event in run.events)
+    if run.fault_count < max(1, _FAULT_SHARE_MIN * planned):
+        reasons.append(f"void: only {run.fault_count} of {planned} faults came about")
     return reasons

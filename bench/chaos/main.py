@@ -29,7 +29,7 @@ from bench.chaos import controls
 from bench.chaos.analysis import analyze, violations
 from bench.chaos.cluster import missing_requirement
 from bench.chaos.faults import FAULTS
-from bench.chaos.run import STORES, ChaosRun, run
+from bench.chaos.run import ChaosRun, run
 from bench.harness import results
 from bench.harness.cluster import ROOT
 from bench.harness.isolation import SKIPPED
@@ -41,7 +41,6 @@ def main() -> int:
     parser = results.parser(__doc__)
     parser.add_argument("--minutes", type=float, default=4.0)
     parser.add_argument("--faults", help=f"some of {', '.join(sorted(FAULTS))}; default: all")
-    parser.add_argument("--store", choices=STORES, default="vaultdb")
     parser.add_argument("--control", action="store_true")
     parser.add_argument("--judge", type=Path, metavar="FILE")
     arguments = results.parse(parser)
@@ -51,7 +50,7 @@ def main() -> int:
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
     faults = None if arguments.faults is None else arguments.faults.split(",")
-    chaos_run = run(60 * arguments.minutes, arguments.seed, faults, store=arguments.store, is_control=arguments.control)
+    chaos_run = run(60 * arguments.minutes, arguments.seed, faults, is_control=arguments.control)
     if arguments.control:
         messages = [violation.message for violation in violations(chaos_run)]
         missed = controls.undetected_bugs(messages, has_collections=not chaos_run.unsupported)

@@ -22,6 +22,8 @@ from bench.chaos.target import FaultableCluster
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
+NOT_INJECTED = "did not come about"
+"""The words that mark the event of a fault whose injection has failed."""
 _HEAL_TIMEOUT_MS = 300_000
 """The time limit for the cluster to recover after all faults are undone. Only a hang exceeds it."""
 _TEND_INTERVAL_MS = 1_000
@@ -121,7 +123,7 @@ class ChaosNemesis:
         try:
             description = context.__enter__()
         except (VaultError, OSError) as error:
-            self._log_event(f"{step.fault} of {victims} did not come about: {error}")
+            self._log_event(f"{step.fault} of {victims} {NOT_INJECTED}: {error}")
             return
         self._log_event(f"{victims}: {description} ({step.fault}, {step.lasts_s:.1f} s)")
         affected = frozenset(nodes if fault.disables_nodes else ())

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from bench.chaos.clients import ClientProcess, ClientProcessSpec
 from bench.chaos.cluster import MachineAddress, OperatedCluster
@@ -40,21 +40,6 @@ _PROBE_TIMEOUT_MS = 60_000
 _PROBE_PAUSE_S = 0.2
 _FILLER_PREFIX = "nemesis/"
 """The prefix of the keys that the fault injector (nemesis) writes to fill the nodes' logs."""
-
-
-class StoreUnderTest(NamedTuple):
-    """A store that can be tested, and the transports that it supports."""
-
-    make_cluster: Callable[[int], OperatedCluster]
-    """Creates the cluster from the seed."""
-    transports: Sequence[str]
-
-
-STORES = {
-    "vaultdb": StoreUnderTest(
-        lambda seed: OperatedCluster(is_new=seed % 2 == 0, has_tokens=seed % 4 == 0), VAULTDB_TRANSPORTS
-    )
-}
 
 
 @dataclass
@@ -136,19 +121,12 @@ class ChaosRun:
         return "\n".join(f"{kind:15}" + "".join(f"{cell:>10}" for cell in cells) for kind, *cells in rows)
 
 
-def run(
-    seconds: float,
-    seed: int,
-    faults: Collection[str] | None = None,
-    *,
-    store: str = "vaultdb",
-    is_control: bool = False,
-) -> ChaosRun:
+def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_control: bool = False) -> ChaosRun:
     """Runs load and faults for this many seconds, then heals the cluster. With `is_control`, bugs are planted in the
     clients to test that the checkers find them.
     """
-    transports = STORES[store].transports
-    with STORES[store].make_cluster(seed) as cluster, ExitStack() as stack:
+    transports = VAULTDB_TRANSPORTS
+    with OperatedCluster(is_new=seed % 2 == 0, has_tokens=seed % 4 == 0) as cluster, ExitStack() as stack:
         limited_token = limited.create_token(cluster) if cluster.token else ""
         token_revisions = cluster.digests()["revision"] if limited_token else 0  # Now every member knows the token.
         chaos_run = ChaosRun(seed, monotonic_ns(), unsupported=() if cluster.is_new else NEED_NEWEST_FORMATS)

@@ -17,7 +17,10 @@ import signal
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
+
+from vaultdb.runtime.clock import NS_PER_MS
 
 _SHOWN_MAX = 20
 
@@ -38,6 +41,12 @@ def percentile(values: Iterable[float], share: float) -> float:
     """Return the value below which this share of `values` lies, or NaN if there are none. 1 is the maximum."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(len(ordered) * share))] if ordered else float("nan")
+
+
+def longest_gap_ms(successes_ns: Iterable[int], from_ns: int, to_ns: int) -> float:
+    """Return the longest time without a success between the two moments. All campaigns report this as the *gap*."""
+    moments = [from_ns, *sorted(at_ns for at_ns in successes_ns if from_ns <= at_ns <= to_ns), to_ns]
+    return max(after - before for before, after in pairwise(moments)) / NS_PER_MS
 
 
 def spread(name: str, values: Sequence[float]) -> dict[str, float]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bench.chaos.analysis import analyze
-from bench.chaos.nemesis import NemesisEvent
-from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.nemesis import NOT_INJECTED, NemesisEvent
+from bench.chaos.record import DONE, REFUSED, ClientRecord
 from bench.chaos.run import ChaosRun
 from bench.chaos.workload.base import ReadConsistency
 from bench.chaos.workload.reads import ReadOp
@@ -28,7 +28,7 @@ def run_of(read: RecordedOp) -> ChaosRun:
         WatchFrame(CHANGE, number, number, number - 1, {KEY: f"v{number}"}, number * 100 + 60) for number in (1, 2)
     ]
     record = ClientRecord("http", [*writes, read], segments=[[WatchSegment(None, frames)]])
-    record.outcomes["Read", DONE] = 200
+    record.outcomes["Read", DONE] = 1_000
     events = [NemesisEvent(250, "node0: kill -9 of all its processes (killed-node, 1.0 s)")]
     return ChaosRun(1, 0, healing_ns=NS_PER_S, revision=2, records=[record], events=events)
 
@@ -41,7 +41,25 @@ def test_a_clean_run_passes_unless_it_has_too_few_operations() -> None:
     assert analyze(run).faults == []
     run.records[0].outcomes["Read", DONE] = 50
     (message,) = analyze(run).faults
-    assert message == "void: only 50 operations in 1 s"
+    assert message == "void: only 50 operations"
+
+
+def test_a_slow_host_does_not_void_a_run() -> None:
+    assert analyze(replace(run_of(READ), healing_ns=3_600 * NS_PER_S)).faults == []
+
+
+def test_a_run_is_void_if_a_kind_of_operation_never_succeeds() -> None:
+    run = run_of(READ)
+    run.records[0].outcomes["Scan", REFUSED] = 500
+    assert analyze(run).faults == ["void: no Scan succeeded"]
+    run.records[0].outcomes["Scan", DONE] = 1
+    assert analyze(run).faults == []
+
+
+def test_a_run_is_void_if_few_of_its_faults_come_about() -> None:
+    run, failed = run_of(READ), NemesisEvent(260, f"cut-off of node1 {NOT_INJECTED}: nft has failed")
+    assert analyze(replace(run, events=[*run.events, *[failed] * 4])).faults == ["void: only 1 of 5 faults came about"]
+    assert analyze(replace(run, events=[])).faults == ["void: only 0 of 0 faults came about"]
 
 
 def test_a_run_that_should_use_read_leases_is_void_without_them() -> None:
