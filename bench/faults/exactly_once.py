@@ -20,10 +20,11 @@ import asyncio
 import json
 import random
 import threading
+from collections.abc import Iterator
 from typing import Any
 
 from bench.harness import results
-from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
 from bench.harness.lossy_proxy import LossyProxy
 from bench.harness.results import CampaignResult
 from bench.load.retrying_client import HeaderList, RetryingClient
@@ -200,31 +201,23 @@ class TradingLoad:
         return found
 
 
-def kill_leaders(cluster: LocalCluster, trading: TradingLoad) -> int:
-    """Kill the leader until the load is done, alternating between its whole node and its consensus process.
+def kill_turns(trading: TradingLoad) -> Iterator[str | None]:
+    """Yield the turns of `kill_leaders` until the load is done: the whole node, then its consensus process, and so on.
 
-    Each kill comes after a fixed number of increments, so the machine's speed does not matter. Returns the number of
-    kills, once all nodes are up again.
+    Each kill comes after a fixed number of increments, so the machine's speed does not matter.
     """
     kills = 0
     while not trading.is_done.wait(_POLL_S):
-        if len(trading.values) < (kills + 1) * _INCREMENTS_BETWEEN_KILLS:
-            continue
-        leader = cluster.leader()
-        is_node = kills % 2 == 0
-        kill_now(cluster.pids(leader), None if is_node else "consensus")
-        kills += 1
-        cluster.leader(but=leader if is_node else None, among=[n for n in range(cluster.nodes) if n != leader])
-        if is_node:
-            cluster.restart(leader)
-    return kills
+        if len(trading.values) >= (kills + 1) * _INCREMENTS_BETWEEN_KILLS:
+            yield "consensus" if kills % 2 else None
+            kills += 1
 
 
 def campaign(increments: int, orders: int, drop: float, seed: int, nodes: int) -> CampaignResult:
     with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster:
         trading = TradingLoad(cluster, random.Random(seed), increments=increments, orders=orders, drop=drop, keyed=True)
         with running(trading):
-            kills = kill_leaders(cluster, trading)
+            kills = cluster.kill_leaders(kill_turns(trading))
         violations = [*trading.check(cluster), *cluster.differing_states()]
         counter = int(cluster.get(0, COUNTER) or 0)
     figures = {

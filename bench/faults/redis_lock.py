@@ -15,7 +15,7 @@ import itertools
 import multiprocessing
 import random
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from multiprocessing.synchronize import Event
 from typing import Any
 
@@ -92,23 +92,24 @@ def work(ports: Sequence[int], number: int, stop: Event, done: multiprocessing.Q
     done.put((changes, worker.errors))
 
 
+def kill_turns(seconds: float, every_s: float, generator: random.Random) -> Iterator[None]:
+    """Yield a turn of `kill_leaders` about every `every_s` seconds."""
+    until_ns, kills = monotonic_ns() + seconds * NS_PER_S, 0
+    while kills < _KILLS_MIN or monotonic_ns() + every_s * NS_PER_S < until_ns:
+        sleep_ms(1_000 * every_s * generator.uniform(0.8, 1.2))
+        yield None
+        kills += 1
+
+
 def campaign(seconds: float, kills_every: float, processes: int, nodes: int, seed: int) -> CampaignResult:
-    generator = random.Random(seed)
     context = multiprocessing.get_context("spawn")
     with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster:
         ports = [cluster.ports(node)["native"] for node in range(nodes)]
-        until_ns = monotonic_ns() + int(seconds * NS_PER_S)
         stop, done = context.Event(), context.Queue()
         workers = [context.Process(target=work, args=(ports, number, stop, done)) for number in range(processes)]
         for worker in workers:
             worker.start()
-        kills = 0
-        while kills < _KILLS_MIN or monotonic_ns() + kills_every * NS_PER_S < until_ns:
-            sleep_ms(1_000 * kills_every * generator.uniform(0.8, 1.2))
-            leader = cluster.leader()
-            cluster.kill(leader)
-            cluster.restart(leader)
-            kills += 1
+        kills = cluster.kill_leaders(kill_turns(seconds, kills_every, random.Random(seed)))
         stop.set()
         found = [done.get() for _ in workers]
         for worker in workers:

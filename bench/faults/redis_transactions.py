@@ -12,6 +12,7 @@ then.
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
@@ -21,7 +22,7 @@ from redis.retry import Retry
 
 from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
 from bench.harness.results import plain_parser
-from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 COUNTER = "counter"
 _MARK = "mark:"
@@ -77,19 +78,13 @@ def count(cluster: LocalCluster, worker: int, is_over: threading.Event) -> Repor
     return reported
 
 
-def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
-    """Kill and restart the leader every `every_s` seconds. Return the number of kills, once all nodes are up again."""
-    ends_ns = monotonic_ns() + int(minutes * 60 * NS_PER_S)
-    kills = 0
-    while monotonic_ns() < ends_ns:
-        next_ns = deadline_after_ms(int(every_s * 1_000))
-        leader = cluster.leader()
-        cluster.kill(leader)
-        kills += 1
-        cluster.leader(but=leader, among=[node for node in range(cluster.nodes) if node != leader])
-        cluster.restart(leader)
-        sleep_ms(max(0, int(ms_until(next_ns))))
-    return kills
+def kill_turns(minutes: float, every_s: float) -> Iterator[None]:
+    """Yield a turn of `kill_leaders` every `every_s` seconds."""
+    ends_ns = deadline_after_ms(minutes * 60_000)
+    while ms_until(ends_ns) > 0:
+        next_ns = deadline_after_ms(every_s * 1_000)
+        yield None
+        sleep_ms(max(0, ms_until(next_ns)))
 
 
 def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list[str]:
@@ -111,7 +106,7 @@ def campaign(minutes: float, every_s: float, nodes: int, workers: int) -> int:
         is_over = threading.Event()
         try:
             counting = [threads.submit(count, cluster, worker, is_over) for worker in range(workers)]
-            kills = kill_leaders(cluster, minutes, every_s)
+            kills = cluster.kill_leaders(kill_turns(minutes, every_s))
         finally:
             is_over.set()
         parts = [counted.result() for counted in counting]
