@@ -48,7 +48,9 @@ GROUPS = {
             "perf.local_reads", "reads under read leases, and the cost of a holder's failure", _COMPILER
         ),
         "queued-writes": Benchmark("perf.queued_writes", "writes with and without ack=queued", _COMPILER),
-        "collections": Benchmark("perf.collections", "commands on large collections, beside Redis", _OTHER_STORES[1:]),
+        "collections": Benchmark(
+            "perf.collections", "commands on large collections, beside Redis", (*_OTHER_STORES[1:], *_COMPILER)
+        ),
         "software": Benchmark("software.speed", "third-party Redis programs, beside Redis", _OTHER_STORES[1:]),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
@@ -64,11 +66,9 @@ GROUPS = {
             "perf.large_data", "memory, reads, restart, backup, rebuild and restore with much data"
         ),
         "undo": Benchmark("perf.undo", "exporting and reverting many deleted keys"),
-        "snapshot-transfer": Benchmark("perf.snapshot_transfer", "write latency while a follower gets a snapshot"),
     },
     "Performance of the sources": {
         "bytecodes": Benchmark("perf.bytecodes.main", "Python bytecodes per request, by process and function"),
-        "many-keys": Benchmark("perf.many_keys", "storage as it grows to ten million keys"),
     },
     "Fault campaigns": {
         "leader-faults": Benchmark("faults.leader_faults", "kills, pauses, cuts off or stalls the leader (root)"),

@@ -11,7 +11,7 @@ machine. Other text never changes, so compare it with the new figures.
 Results are written even if a command fails, as it does when it misses a target, unless rows are missing. The exit
 status is 0 only if all commands succeeded; otherwise, read their output before you commit the page.
 
-Run it on an idle machine. The reliability page needs root, and takes about four hours.
+Run it on an idle machine. Each page takes about 50 minutes, and the reliability page needs root.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
     python -m bench failover [--rounds 9] [--faults kill pause ...]
 
 It runs `leader-faults` on VaultDB without and with reads, and on etcd unless that is not installed. All use the default
-timeouts. The exit status is 0 only if VaultDB lost no write, gave up no request and served no stale read. It needs
-root, iproute2, nftables and strace.
+timeouts. The exit status is 0 only if VaultDB lost no write, gave up no request, served no stale read, and
+replaced a killed leader within two election timeouts in the median. It needs root, iproute2, nftables and strace.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ FAULTS = {
     "stall": "The leader's disk hangs",
 }
 _RATE = 100.0
+_KILL_GAP_MS_MAX = 1_200
 
 
 def gap(result: CampaignResult | None, fault: str) -> str:
@@ -52,6 +53,8 @@ def main() -> int:
     rows = [(FAULTS[fault], rounds, *(gap(result, fault) for result in (*ours, etcd))) for fault in faults]
     print(tables.table(COLUMNS, rows))
     violations = [violation for result in ours for violation in result.faults]
+    if ours[0].figures.get("kill_gap_ms_median", 0) >= _KILL_GAP_MS_MAX:
+        violations.append(f"the median gap after a kill is not below {_KILL_GAP_MS_MAX:,} ms")
     for violation in violations:
         print(f"WRONG: {violation}")
     return 1 if violations else 0

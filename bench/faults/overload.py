@@ -111,7 +111,7 @@ PROTOCOLS = {
         frozenset(("429", "503")),
     ),
 }
-CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("etcd writes", "etcd mixed")}
+CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("http writes", "http mixed")}
 
 
 class MemorySampler:
@@ -297,8 +297,9 @@ def high_priority() -> Iterator[None]:
         os.setpriority(os.PRIO_PROCESS, 0, before)
 
 
-def run(case: str, seconds: float, seed: int) -> CampaignResult:
+def run(store: str, case: str, seconds: float, seed: int) -> CampaignResult:
     protocol, mix = case.split()
+    protocol = "etcd" if store == "etcd" else protocol
     with EtcdCluster(NODES) if protocol == "etcd" else LocalCluster(NODES) as cluster:
         outcome = measure(cluster, PROTOCOLS[protocol], mix, seconds, seed)
         return CampaignResult(
@@ -312,7 +313,10 @@ def main() -> int:
     parser.add_argument("--cases", nargs="+", help="default: all of the store")
     parser.add_argument("--seconds", type=float, default=60.0, help="of the overload")
     arguments = results.parse(parser)
-    found = [run(case, arguments.seconds, arguments.seed) for case in arguments.cases or CASES[arguments.store]]
+    cases = arguments.cases or CASES[arguments.store]
+    if not set(cases) <= set(CASES[arguments.store]):
+        parser.error(f"the cases of {arguments.store} are: {', '.join(CASES[arguments.store])}")
+    found = [run(arguments.store, case, arguments.seconds, arguments.seed) for case in cases]
     figures = {name: value for one in found for name, value in one.figures.items()}
     return results.report(
         CampaignResult(figures, [fault for one in found for fault in one.faults], arguments.seed), arguments.json

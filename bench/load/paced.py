@@ -1,33 +1,52 @@
-"""Sends requests at a steady rate, whether or not the answers keep up. Each has its scheduled time, and its latency
-counts from then.
+"""Sends requests at a steady rate, whether or not the replies keep up.
 
-The clients share one thread, and their requests are prepared in advance. At 20,000 requests per second they take about
-40 % of a core away from the servers on the same machine.
+`schedule` is the loop that paces loads in Python. `PacedClients` uses it to send prepared requests on thousands of
+connections from one thread, and counts the latency of each from its scheduled time.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import gc
+import math
+import random
 import re
-import select
-import socket
 from array import array
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from itertools import cycle
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Self
 
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
 
 ANSWER_TIMEOUT_S = 10.0
-_READ_BYTES = 65_536
-_EVENTS_MAX = 1_024
+_POLL_S = 0.001
+_BURST_MAX = 64
+"""A load that is behind its schedule lets the event loop run after this many requests."""
 DONE, NO_ANSWER, HUNG_UP = "done", "no answer", "hung up"
 
 ReplyClassifier = Callable[[bytes], str | None]
 """Classifies a reply: returns DONE, or the kind of refusal, or None if the reply is still incomplete."""
 
 _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
+
+
+async def schedule(
+    per_second: float, seconds: float = math.inf, *, jitter: float = 0.0, is_over: Callable[[], bool] = lambda: False
+) -> AsyncIterator[tuple[int, int]]:
+    """Yield the number and the scheduled time (`monotonic_ns`) of each request, once that time has come.
+
+    A caller that falls behind gets the overdue requests at once, so none is left out. Each request but the first is
+    delayed by a random share of the interval, up to `jitter`, which keeps it out of phase with the server's timers.
+    """
+    begun_ns, number, offset, total = monotonic_ns(), 0, 0.0, round(per_second * seconds, 6)
+    while number < total:
+        due_ns = begun_ns + int((number + offset) * NS_PER_S / per_second)
+        if (wait_ns := due_ns - monotonic_ns()) > 0 or number % _BURST_MAX == _BURST_MAX - 1:
+            await asyncio.sleep(wait_ns / NS_PER_S)
+        if is_over():
+            return
+        yield number, due_ns
+        number, offset = number + 1, jitter * random.random()
 
 
 def classify_http(answer: bytes | bytearray) -> str | None:
@@ -63,6 +82,7 @@ class LoadStats:
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
+        self.begun_ns = monotonic_ns()
         self.not_started = 0
         """The number of requests that never started because no connection was free."""
         self.slowest_ms = 0.0
@@ -72,10 +92,13 @@ class LoadStats:
         self.ended: list[dict[str, array[float]]] = [{}]
         """The latencies in ms of the requests that ended in each second, by outcome."""
 
-    def add(self, outcome: str, took_ms: float, second: int) -> None:
-        while len(self.ended) <= second:
+    def add(self, outcome: str, due_ns: int, sent_ns: int) -> None:
+        """Record a request that has just ended."""
+        now_ns = monotonic_ns()
+        while len(self.ended) <= (now_ns - self.begun_ns) // NS_PER_S:
             self.ended.append({})
-        self.ended[second].setdefault(outcome, array("d")).append(took_ms)
+        self.ended[-1].setdefault(outcome, array("d")).append((now_ns - due_ns) / NS_PER_MS)
+        self.slowest_ms = max(self.slowest_ms, (now_ns - sent_ns) / NS_PER_MS)
 
     def times_ms(self, *outcomes: str) -> list[float]:
         """Return the sorted latencies of requests with these outcomes, or of all requests if none are given."""
@@ -98,26 +121,50 @@ class LoadStats:
         return sum(len(second.get(DONE, ())) for second in self.ended[: int(self.seconds)]) / int(self.seconds)
 
 
-class _PacedConnection:
-    """One client connection, with the state of its request in flight."""
+class _PacedConnection(asyncio.Protocol):
+    """One client connection. It puts itself into the queue `idle` whenever its request has ended."""
 
-    __slots__ = ("due_ns", "port", "received", "sent_ns", "socket", "unsent")
+    transport: asyncio.Transport
 
-    def __init__(self, port: int) -> None:
-        self.port = port
-        self.due_ns = 0.0
-        """The scheduled start of the request in flight, or 0 if the connection is idle."""
-        self.sent_ns = 0
-        self.received = b""
-        self.unsent = memoryview(b"")
-        self.socket = socket.create_connection(("127.0.0.1", port), ANSWER_TIMEOUT_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    def __init__(self, port: int, classify: ReplyClassifier, idle: asyncio.Queue[_PacedConnection]) -> None:
+        self._port, self._classify, self._idle = port, classify, idle
+        self._received = b""
+        self._request: tuple[LoadStats, int, int] | None = None
+        """Where the request in flight is recorded, when it was due, and when it was sent."""
 
-    def receive(self) -> bytes:
-        data = self.socket.recv(_READ_BYTES)
-        if not data:
-            raise ConnectionError("the server has closed the connection")
-        return data
+    async def connect(self) -> None:
+        try:
+            self.transport, _ = await asyncio.get_running_loop().create_connection(
+                lambda: self, "127.0.0.1", self._port
+            )
+        finally:  # If the load ends meanwhile, the next one connects again.
+            self._idle.put_nowait(self)
+
+    def send(self, request: bytes, stats: LoadStats, due_ns: int) -> None:
+        self._request, self._received = (stats, due_ns, monotonic_ns()), b""
+        self.transport.write(request)
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        if (outcome := self._classify(self._received)) is not None:
+            self.end(outcome)
+
+    def eof_received(self) -> None:
+        self.transport.abort()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self.end(HUNG_UP)
+
+    def end(self, outcome: str) -> None:
+        """Record the outcome of the request in flight, if there is one."""
+        if self._request is None:
+            return
+        (stats, due_ns, sent_ns), self._request = self._request, None
+        stats.add(outcome, due_ns, sent_ns)
+        # A request may be refused before all of it has been sent.
+        if outcome == NO_ANSWER or self.transport.get_write_buffer_size():
+            self.transport.abort()
+        self._idle.put_nowait(self)
 
 
 class PacedClients:
@@ -129,21 +176,19 @@ class PacedClients:
     def __init__(self, ports: Sequence[int], connections: int, classify: ReplyClassifier) -> None:
         """`connections` is the number of connections to each port."""
         self.timeout_s = ANSWER_TIMEOUT_S
-        self._classify = classify
-        self._epoll = select.epoll()
-        self._clients: dict[int, _PacedConnection] = {}
-        self._idle: deque[_PacedConnection] = deque()
-        for _ in range(connections):
-            for port in ports:
-                self._open(port)
+        self._runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
+        self._idle: asyncio.Queue[_PacedConnection] = asyncio.Queue()
+        self._connections = [_PacedConnection(port, classify, self._idle) for port in [*ports] * connections]
+        for connection in self._connections:
+            self._runner.run(connection.connect())
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for client in self._clients.values():
-            client.socket.close()
-        self._epoll.close()
+        for connection in self._connections:
+            connection.transport.abort()
+        self._runner.close()
 
     def offer(self, requests: Sequence[bytes], per_second: float, seconds: float, late_s: float = 0.0) -> LoadStats:
         """Send `requests` in rotation at this rate for `seconds`, and return the outcomes.
@@ -151,94 +196,26 @@ class PacedClients:
         A request that found no free connection may still start up to `late_s` after those `seconds` are over. Returns
         when all requests are answered, or after waiting `timeout_s` for the answers.
         """
-        gc.disable()  # collection would only cause pauses: nothing here has cycles
+        gc.disable()  # A collection would pause the load.
         try:
-            return self._offer(cycle(requests), NS_PER_S / per_second, seconds, late_s)
+            return self._runner.run(self._offer(requests, per_second, seconds, late_s))
         finally:
             gc.enable()
 
-    def _offer(self, requests: Iterator[bytes], step_ns: float, seconds: float, late_s: float) -> LoadStats:
-        stats = LoadStats(seconds)
-        idle, clients = self._idle, self._clients
-        begun_ns = monotonic_ns()
-        end_ns = begun_ns + seconds * NS_PER_S
-        due_ns: float = begun_ns
-        while due_ns < end_ns and (now_ns := monotonic_ns()) < end_ns + late_s * NS_PER_S:
-            while due_ns <= now_ns and due_ns < end_ns and idle:
-                client = idle.popleft()
-                client.due_ns, client.sent_ns = due_ns, now_ns
-                due_ns += step_ns
-                request = next(requests)
-                sent = client.socket.send(request)
-                if sent < len(request):
-                    client.unsent = memoryview(request)[sent:]
-                    self._epoll.modify(client.socket, select.EPOLLIN | select.EPOLLOUT)
-            self._read_replies(stats, begun_ns, (due_ns if idle else end_ns + late_s * NS_PER_S) - monotonic_ns())
-        stats.not_started = max(0, int((end_ns - due_ns) / step_ns))
+    async def _offer(self, requests: Sequence[bytes], per_second: float, seconds: float, late_s: float) -> LoadStats:
+        stats, started = LoadStats(seconds), 0
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds + late_s):
+                async for number, due_ns in schedule(per_second, seconds):
+                    while (connection := await self._idle.get()).transport.is_closing():
+                        await connection.connect()
+                    connection.send(requests[number % len(requests)], stats, due_ns)
+                    started += 1
+        stats.not_started = max(0, round(per_second * seconds) - started)
         deadline_ns = deadline_after_ms(1_000 * self.timeout_s)
-        while len(idle) < len(clients) and (left_ms := ms_until(deadline_ns)) > 0:
-            self._read_replies(stats, begun_ns, left_ms * NS_PER_MS)
-        stats.late_s = (monotonic_ns() - end_ns) / NS_PER_S
-        for client in [client for client in clients.values() if client.due_ns]:
-            self._end(client, NO_ANSWER, stats, begun_ns)
-            self._replace(client)
+        while self._idle.qsize() < len(self._connections) and ms_until(deadline_ns) > 0:
+            await asyncio.sleep(_POLL_S)
+        stats.late_s = max(0.0, (monotonic_ns() - stats.begun_ns) / NS_PER_S - seconds)
+        for connection in self._connections:
+            connection.end(NO_ANSWER)
         return stats
-
-    def _read_replies(self, stats: LoadStats, begun_ns: int, rest_ns: float) -> None:
-        """Wait up to `rest_ns` for replies, and read those that have arrived.
-
-        The wait uses select, because epoll's timeout has a resolution of whole milliseconds.
-        """
-        if rest_ns > 0:
-            select.select((self._epoll,), (), (), rest_ns / NS_PER_S)
-        for descriptor, events in self._epoll.poll(0, _EVENTS_MAX):
-            client = self._clients[descriptor]
-            try:
-                if events == select.EPOLLOUT:
-                    self._send_rest(client)
-                    continue
-                data = client.receive()
-            except OSError:
-                if client.due_ns:
-                    self._end(client, HUNG_UP, stats, begun_ns)
-                self._replace(client)
-                continue
-            if client.received:
-                data = client.received = client.received + data
-            outcome = self._classify(data)
-            if outcome is None:
-                client.received = data
-            else:
-                self._end(client, outcome, stats, begun_ns)
-                if client.unsent:  # the request was refused before all of it had arrived
-                    self._replace(client)
-                else:
-                    self._idle.append(client)
-
-    def _send_rest(self, client: _PacedConnection) -> None:
-        """Send the rest of a large request."""
-        client.unsent = client.unsent[client.socket.send(client.unsent) :]
-        if not client.unsent:
-            self._epoll.modify(client.socket, select.EPOLLIN)
-
-    def _end(self, client: _PacedConnection, outcome: str, stats: LoadStats, begun_ns: int) -> None:
-        now_ns = monotonic_ns()
-        stats.add(outcome, (now_ns - client.due_ns) / NS_PER_MS, (now_ns - begun_ns) // NS_PER_S)
-        stats.slowest_ms = max(stats.slowest_ms, (now_ns - client.sent_ns) / NS_PER_MS)
-        client.due_ns = 0.0
-        client.received = b""
-
-    def _open(self, port: int) -> None:
-        client = _PacedConnection(port)
-        client.socket.setblocking(False)
-        self._epoll.register(client.socket, select.EPOLLIN)
-        self._clients[client.socket.fileno()] = client
-        self._idle.append(client)
-
-    def _replace(self, client: _PacedConnection) -> None:
-        """Replace a connection that was closed by the node, or gets no answer."""
-        del self._clients[client.socket.fileno()]
-        if client in self._idle:
-            self._idle.remove(client)
-        client.socket.close()
-        self._open(client.port)

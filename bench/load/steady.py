@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
+from bench.harness import results
 from bench.harness.cluster import wait_until
+from bench.load.paced import schedule
 from bench.load.retrying_client import RetryingClient
 from vaultdb.client.http import Connection, Response
 from vaultdb.errors import Unavailable, Unknown
@@ -68,7 +69,7 @@ class SteadyLoad(ABC):
         self._members = list(self.nodes)
         self._avoids_failed_nodes = avoids_failed_nodes
         self._attempt_timeout_s = _FAILOVER_TIMEOUT_S if avoids_failed_nodes else _ATTEMPT_TIMEOUT_S
-        self._interval_s = 1 / rate
+        self._rate = rate
         self._idle: dict[int, list[Connection]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
@@ -86,16 +87,11 @@ class SteadyLoad(ABC):
 
     async def run(self, until: asyncio.Event) -> None:
         """Start requests until the event is set, then wait for those in progress."""
-        loop = asyncio.get_running_loop()
-        next_at = loop.time()
-        while not until.is_set():
-            task = loop.create_task(self._request(self._count))
+        async for _ in schedule(self._rate, is_over=until.is_set):
+            task = asyncio.create_task(self._request(self._count))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             self._count += 1
-            next_at += self._interval_s
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(until.wait(), max(0.0, next_at - loop.time()))
         await asyncio.gather(*self._tasks)
         for connection in (one for idle in self._idle.values() for one in idle):
             connection.close()
@@ -242,12 +238,8 @@ class Reader(SteadyLoad):
 
 
 def longest_gap_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
-    """Return the longest time between the two moments in which no request of any load succeeded. This is the
-    *gap* that all campaigns report.
-    """
-    ends = sorted(ended for load in loads for _, ended in list(load.times) if from_ns <= ended <= to_ns)
-    moments = [from_ns, *ends, to_ns]
-    return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS
+    """Return the longest time between the two moments in which no request of any load succeeded."""
+    return results.longest_gap_ms((ended for load in loads for _, ended in list(load.times)), from_ns, to_ns)
 
 
 def slowest_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:

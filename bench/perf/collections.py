@@ -2,22 +2,20 @@
 
     python -m bench collections [--elements 1000000] [--seconds 2] [--rounds 3] [--rows PATTERN] [--compare COMMIT]
 
-Elements have 100 bytes. The cost of a command is the CPU time of all server processes, divided by that of a SET or GET
-that is sent in the same way just after it. Each figure is the median of the rounds. An error or nil ends the run.
-With --compare, another version of VaultDB takes the place of Redis.
+Elements have 100 bytes. The CPU time is that of all server processes, per command. Each figure is the median of the
+rounds. An error or nil ends the run. With --compare, another version of VaultDB takes the place of Redis.
 """
 
 from __future__ import annotations
 
-import asyncio
 import random
 import re
 import statistics
 import tempfile
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
-from itertools import count, islice, takewhile
+from contextlib import ExitStack
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,9 +25,10 @@ from bench.harness import tables
 from bench.harness.builds import checkout
 from bench.harness.cluster import LocalCluster
 from bench.harness.results import plain_parser
+from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
 from bench.perf.ycsb import systems
 
-COLUMNS = ("command", "per second", "cost", "CPU time, relative to Redis", "rate, relative to Redis")
+COLUMNS = ("command", "VaultDB (ops/s)", "CPU time (µs)", "Redis (ops/s)", "CPU time (µs)", "ratio")
 _NODES = 3
 _DEPTH = 500
 _HOT_ELEMENTS = 100
@@ -42,7 +41,6 @@ _Requests = Callable[[int], _Request]
 class Row(NamedTuple):
     name: str
     requests: _Requests
-    baseline: _Requests
     depth: int = 1
     connections: int = 1
     nodes: int = 1
@@ -76,13 +74,6 @@ class Store(NamedTuple):
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)  # See clock_getcpuclockid(3).
 
 
-class Sample(NamedTuple):
-    cpu_us: float
-    per_s: float
-    share_min: float
-    """The smallest share of the commands that one node has served."""
-
-
 def _element(number: int) -> str:
     return f"{number:010}".ljust(100, "x")
 
@@ -94,12 +85,6 @@ def rows(elements: int) -> list[Row]:
     def hot(number: int) -> int:
         return number % _HOT_ELEMENTS * elements // _HOT_ELEMENTS
 
-    def put(number: int) -> _Request:
-        return "SET", f"key:{number % 10_000}", _element(number)
-
-    def get(number: int) -> _Request:
-        return "GET", f"key:{number % _HOT_ELEMENTS}"
-
     def queue(run: int) -> _Requests:
         return lambda number: ("LPOP", "list") if number // run % 2 else ("RPUSH", "list", _element(number))
 
@@ -110,22 +95,24 @@ def rows(elements: int) -> list[Row]:
         return (("HGET", "hash", f"{number:010}") for number in range(0, elements, _ELEMENTS_PER_PAGE_MIN))
 
     writes: dict[str, _Requests] = {
+        "`SET`": lambda number: ("SET", f"key:{number % 10_000}", _element(number)),
         "`XADD`": lambda number: ("XADD", "stream", "*", "f", _element(number)),
         "random `ZADD`": lambda _: ("ZADD", "zset", scattered(), _element(scattered())),
         "random `HSET`": lambda _: ("HSET", "hash", f"{scattered():010}", _element(scattered())),
     }
     return [
-        Row("`RPUSH` and `LPOP`", queue(1), put),
-        *(Row(name, requests, put) for name, requests in writes.items()),
-        Row("`RPUSH` and `LPOP`, pipelined", queue(_DEPTH), put, _DEPTH),
-        *(Row(f"{name}, pipelined", requests, put, _DEPTH) for name, requests in writes.items()),
-        *(Row(f"{name}, 64 connections", writes[name], put, connections=64) for name in writes if "random" in name),
-        Row("32 connections on one list", queue(1), put, connections=32, nodes=_NODES),
-        Row("cached `HGET`", lambda number: ("HGET", "hash", f"{hot(number):010}"), get),
-        Row("cached `ZSCORE`", lambda number: ("ZSCORE", "zset", _element(hot(number))), get),
-        Row("cached `LINDEX`", lambda number: ("LINDEX", "list", hot(number)), get),
-        Row("random `HGET`", hget, get, warm_up=each_page),
-        Row("random `HGET` after a restart, pipelined", hget, get, _DEPTH, is_cold=True),
+        *(Row(name, requests) for name, requests in writes.items()),
+        Row("`RPUSH` and `LPOP`", queue(1)),
+        *(Row(f"{name}, pipelined", requests, _DEPTH) for name, requests in writes.items()),
+        Row("`RPUSH` and `LPOP`, pipelined", queue(_DEPTH), _DEPTH),
+        *(Row(f"{name}, 64 connections", writes[name], connections=64) for name in writes if name != "`XADD`"),
+        Row("`RPUSH` and `LPOP`, 32 connections to all nodes", queue(1), connections=32, nodes=_NODES),
+        Row("cached `GET`", lambda number: ("GET", f"key:{number % _HOT_ELEMENTS}")),
+        Row("cached `HGET`", lambda number: ("HGET", "hash", f"{hot(number):010}")),
+        Row("cached `ZSCORE`", lambda number: ("ZSCORE", "zset", _element(hot(number)))),
+        Row("cached `LINDEX`", lambda number: ("LINDEX", "list", hot(number))),
+        Row("random `HGET`", hget, warm_up=each_page),
+        Row("random `HGET` after a restart, pipelined", hget, _DEPTH, is_cold=True),
     ]
 
 
@@ -144,57 +131,48 @@ def _initial_data(elements: int, keys: Container[str | int]) -> Iterator[_Reques
             yield from (("XADD", "stream", "*", "f", _element(number)) for number in numbers)
 
 
-async def send(port: int, requests: Iterable[_Request], depth: int) -> int:
-    """Send the requests in pipelines of `depth`, and return their number. Raises ValueError for a wrong reply."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    replies, rest, done = hiredis.Reader(), iter(requests), 0
-    with closing(writer):
-        while pipeline := list(islice(rest, depth)):
-            writer.write(b"".join(map(hiredis.pack_command, pipeline)))  # type: ignore[arg-type]
-            for request in pipeline:
-                while (reply := replies.gets()) is False:
-                    replies.feed(await reader.read(1 << 16) or b"-the connection was closed\r\n")
-                if reply is None or isinstance(reply, Exception):
-                    raise ValueError(f"the reply to {request[:2]} was {reply!r}")
-            done += len(pipeline)
-    return done
+def play(player: Path, store: Store, row: Row, requests: Iterable[_Request], seconds: float = 0) -> PlayResult:
+    """Send the requests once, or in a loop for `seconds`. Raises ValueError if a reply is an error or nil."""
+    encoded = (TapeRequest(0, hiredis.pack_command(request)) for request in requests)  # type: ignore[arg-type]
+    tape = RequestTape(player, "redis", encoded, connections=row.connections, pipeline=row.depth)
+    played = tape.play(store.ports[: row.nodes], seconds)
+    if played.faults:
+        raise ValueError(f"{row.name}: {played.faults[0]}")
+    return played
 
 
-async def sample(store: Store, row: Row, requests: _Requests, seconds: float) -> Sample:
-    def is_due(number: int) -> bool:
-        return bool(not number or number % (2 * row.depth) or time.monotonic() < began + seconds)
-
-    nodes = min(row.nodes, len(store.ports))
-    cpu_s, began = store.cpu_s(), time.monotonic()
-    done = await asyncio.gather(
-        *(
-            send(store.ports[number % nodes], map(requests, takewhile(is_due, count())), row.depth)
-            for number in range(row.connections)
-        )
-    )
-    total, elapsed_s = sum(done), time.monotonic() - began
-    await asyncio.sleep(0.05)  # The other nodes apply the last entries a little later.
-    share_min = min(sum(done[node::nodes]) for node in range(nodes)) / total
-    return Sample(1e6 * (store.cpu_s() - cpu_s) / total, total / elapsed_s, share_min)
+def send_all(player: Path, store: Store, requests: Iterable[_Request]) -> None:
+    rest = iter(requests)
+    while part := list(islice(rest, 4 * _DEPTH)):
+        play(player, store, Row("loading", part.__getitem__, _DEPTH), part)
 
 
-def measure(ours: Store, peer: Store, row: Row, seconds: float, rounds: int) -> list[str]:
-    def run(store: Store, requests: _Requests, duration_s: float) -> Sample:
-        return asyncio.run(sample(store, row, requests, 0 if row.is_cold else duration_s))
+def warm_up(player: Path, store: Store, row: Row, seconds: float) -> int:
+    """Fill the caches, and return the number of requests that the store needs about `seconds` for.
 
-    for store in () if row.is_cold else (ours.prepared(row), peer.prepared(row)):
-        asyncio.run(send(store.ports[0], row.warm_up(), _DEPTH))
-        run(store, row.requests, seconds / 4)
-    figures = []
-    for _ in range(rounds):
-        ours = ours.prepared(row)
-        own, baseline = run(ours, row.requests, seconds), run(ours, row.baseline, seconds)
-        other = run(peer.prepared(row), row.requests, seconds)
-        ratios = own.cpu_us / baseline.cpu_us, own.cpu_us / other.cpu_us, own.per_s / other.per_s
-        figures.append((own.per_s, own.share_min, *ratios))
-    per_s, share_min, cost, cpu, rate = map(statistics.median, zip(*figures, strict=True))
-    share = f"; each node serves at least {100 * share_min:.0f} %" if row.nodes > 1 else ""
-    return [row.name, f"{per_s:,.0f}", f"{cost:.1f} × `{row.baseline(0)[0]}`{share}", f"{cpu:.3g}", f"{rate:.2f}"]
+    A round sends that many requests once, because a repeated `ZADD` would change nothing and cost less.
+    """
+    unit = 2 * row.depth * row.connections  # Each connection pops as many elements as it pushes.
+    if row.is_cold:
+        return unit
+    send_all(player, store, row.warm_up())
+    played = play(player, store, row, map(row.requests, range(unit * (20_000 // unit))), seconds / 4)
+    return unit * max(1, 4 * played.answers // unit)
+
+
+def measure(player: Path, stores: Sequence[Store], row: Row, seconds: float, rounds: int) -> list[str]:
+    """Measure a row on VaultDB and on the other store in turns, and return its cells."""
+
+    def sample(store: Store, count: int) -> tuple[float, float]:
+        before_s = store.cpu_s()
+        played = play(player, store, row, map(row.requests, range(count)))
+        time.sleep(0.05)  # The other nodes apply the last entries a little later.
+        return played.per_second, 1e6 * (store.cpu_s() - before_s) / count
+
+    counts = [(store, warm_up(player, store.prepared(row), row, seconds)) for store in stores]
+    figures = [[one for store, count in counts for one in sample(store.prepared(row), count)] for _ in range(rounds)]
+    medians = [statistics.median(column) for column in zip(*figures, strict=True)]
+    return [row.name, *(f"{median:,.0f}" for median in medians), f"{medians[0] / medians[2]:.2f}"]
 
 
 def main() -> int:
@@ -205,8 +183,8 @@ def main() -> int:
     parser.add_argument("--rows", type=re.compile, default="", metavar="PATTERN", help="only the rows that match")
     parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of Redis")
     options = parser.parse_args()
-    if options.elements < 1 or options.rounds < 1:
-        parser.error("there must be at least one element and one round")
+    if min(options.elements, options.seconds, options.rounds) <= 0:
+        parser.error("--elements, --seconds and --rounds must be positive")
     chosen = [row for row in rows(options.elements) if options.rows.search(row.name)]
     if not chosen:
         parser.error("--rows matches none of these:\n" + "\n".join(row.name for row in rows(1)))
@@ -220,10 +198,10 @@ def main() -> int:
         else:
             server = stack.enter_context(systems.redis({"auto-aof-rewrite-percentage": 0}))
             peer = Store(server.ports["redis"], server.pids)
-        keys = {row.requests(0)[1] for row in chosen}
+        player, keys = compile_player(Path(directory)), {row.requests(0)[1] for row in chosen}
         for store in (ours, peer):
-            asyncio.run(send(store.ports[0], _initial_data(options.elements, keys), _DEPTH))
+            send_all(player, store, _initial_data(options.elements, keys))
         print(tables.table([column.replace("Redis", options.compare or "Redis") for column in COLUMNS]))
         for row in chosen:
-            print(tables.row(measure(ours, peer, row, options.seconds, options.rounds)), flush=True)
+            print(tables.row(measure(player, (ours, peer), row, options.seconds, options.rounds)), flush=True)
     return 0

@@ -15,6 +15,7 @@ in the first run, and no overdue quote is sent in the second.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import multiprocessing
 import random
 import sys
@@ -29,6 +30,7 @@ import psutil
 from bench.harness import tables
 from bench.harness.cluster import LocalCluster
 from bench.harness.results import percentile, plain_parser
+from bench.load.paced import schedule
 from vaultdb.client import TEXT, Client, Event, Feed
 from vaultdb.client._core.requests import PutMany
 from vaultdb.limits import MIB
@@ -84,9 +86,9 @@ class Offered:
 
         client._transport.send = observed
 
-    def publish(self, feed: Feed[str], keys: list[str], rate: int, is_over: Callable[[], bool]) -> None:
+    async def publish(self, feed: Feed[str], keys: list[str], rate: int, is_over: Callable[[], bool]) -> None:
         started_ns, generator = monotonic_ns(), random.Random(1)
-        while not is_over():
+        async for _ in schedule(rate / _BURST, is_over=is_over):
             burst, cpu_s = generator.choices(keys, k=_BURST), time.thread_time()
             for key in burst:
                 self.latest[key] = value = str(monotonic_ns())
@@ -96,7 +98,6 @@ class Offered:
             self.seconds = (monotonic_ns() - started_ns) / NS_PER_S
             if self.seconds > 1 + len(self.memory_mib) / 10:  # The first second is the warm-up.
                 self.memory_mib.append(psutil.Process().memory_info().rss / MIB)
-            time.sleep(max(0, self.count / rate - self.seconds))
 
 
 def receive(nodes: str, name: str) -> Received:
@@ -127,21 +128,23 @@ def measure(
         offered.observe(client)
         with client.feed(max_delay_s=max_delay_s) as feed:
             running = thread.submit(fault)
-            offered.publish(feed, keys, options.rate, running.done)
+            asyncio.run(offered.publish(feed, keys, options.rate, running.done))
             running.result()
         client.delete(name)
         received, stored = receiver.get(_PATIENCE_S), client.snapshot(f"{name}/").values
     delays_ms, rate, memory_mib = sorted(received.delays_ms), offered.count / offered.seconds, offered.memory_mib
     correct = sum(value == stored.get(key) == received.latest.get(key) for key, value in offered.latest.items())
-    percentiles = (f"{percentile(delays_ms, share):,.0f}" for share in (0.5, 0.99, 1) if delays_ms)
     figures = {
         "puts per second": f"{rate:,.0f}",
         "CPU time of a put (µs)": f"{1e6 * offered.cpu_s / offered.count:.1f}",
-        "written / replaced / dropped": f"{feed.written:,} / {feed.replaced:,} / {feed.dropped:,}",
-        "memory after 1 s / peak (MiB)": f"{memory_mib[0]:.0f} / {max(memory_mib):.0f}",
+        "quotes written": f"{feed.written:,}",
+        "quotes replaced by a newer one": f"{feed.replaced:,}",
+        "quotes dropped as overdue": f"{feed.dropped:,}",
+        "peak memory of the publisher (MiB)": f"{max(memory_mib):.0f}",
         "keys that end on their last quote": f"{correct:,} of {len(offered.latest):,}",
-        "oldest quote sent (ms)": f"{offered.oldest_sent_ms:,.0f}",
-        "delay to a mirror, p50 / p99 / max (ms)": " / ".join(percentiles),
+        "age of the oldest quote sent (ms)": f"{offered.oldest_sent_ms:,.0f}",
+        "delay to a mirror (ms)": f"{percentile(delays_ms, 0.5):,.0f} / {percentile(delays_ms, 0.99):,.0f}",
+        "longest delay to a mirror (ms)": f"{percentile(delays_ms, 1):,.0f}",
         "quotes that arrived over 5 s late": f"{sum(delay_ms > 5_000 for delay_ms in delays_ms):,}",
     }
     checks = {

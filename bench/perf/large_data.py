@@ -1,13 +1,14 @@
 """Measures a cluster of three nodes with much data: memory, random reads, restart, backup, rebuild and restore.
 
-    python -m bench large-data [--gigabytes 0.5 5] [--value-bytes 1000] [--rounds 5] [--only-restart]
+    python -m bench large-data [--gigabytes 0.5 5] [--value-bytes 1000] [--rounds 5]
 
 The nodes have the default settings. They are loaded through consensus, in random order and with values that RocksDB
 cannot compress much. There is a row for each size, in GB of keys and values. A restart lasts until the node's first
 linearizable read, for which it must have caught up. The other steps are timed as commands, and each is followed by
 random reads that check the values. TMPDIR needs room for about five times the largest size, plus 4 GB.
 
-The load time ends when every node has applied the writes. The other steps begin once compaction has finished.
+The load time ends when every node has applied the writes. The other steps begin once compaction has finished. During
+the rebuild, the other nodes take 100 writes per second; the run fails if one is lost or the leader changes.
 """
 
 from __future__ import annotations
@@ -20,29 +21,32 @@ import shutil
 import signal
 import statistics
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 import psutil
 
-from bench.harness import tables
+from bench.harness import results, tables
 from bench.harness.cluster import LocalCluster, wait_until
 from bench.harness.results import percentile, plain_parser
+from bench.load.steady import Writer, lost_writes, running
 from vaultdb import Client, config, limits
 from vaultdb.cluster.launcher import control
 from vaultdb.config import Config
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 COLUMNS = (
-    "data (GB)", "load time (s)", "memory per node (MB)", "random read latency, p50 / p99 (ms)",
-    "batched reads (keys/s)", "restart (ms)", "restart after kill -9 (ms)", "backup time (s)", "backup size (MB)",
-    "node rebuild (s)", "restore and startup (s)",
+    "data (GB)", "keys", "load time (s)", "memory per node (MB)", "random read latency (ms)", "batched reads (keys/s)",
 )  # fmt: skip
-RESTART_COLUMNS = ("restart after", "median (ms)", "worst (ms)")
-"""The headings of the table of `--only-restart`."""
-SETTLES_WITHIN_MS = 1_800_000
+RECOVERY_COLUMNS = (
+    "data (GB)", "restart (ms)", "restart after kill -9 (ms)", "backup (s)", "backup size (MB)", "rebuild (s)",
+    "write latency during the rebuild (ms)", "longest write pause (ms)", "restore and startup (s)",
+)  # fmt: skip
+_BACKGROUND_WORK = ("compaction_pending", "running_compactions", "running_flushes")
+_SETTLE_MS = 1_800_000
 _NODE = 2
 _WRITE_KEYS_MAX = 5_000
 _WRITE_BYTES_MAX = 2 * limits.MIB
+_WRITES_PER_S = 100
 _READS = 2_000
 _KEYS_PER_READ = 100
 _POLL_MS = 2
@@ -81,26 +85,22 @@ def _wait_for_key(cluster: LocalCluster, node: int, number: int = 0) -> None:
     wait_until(lambda: cluster.get(node, key_of(number)), f"node{node} has {key_of(number)}", _WAIT_MS, _POLL_MS)
 
 
-def is_settled(rocksdb: Mapping[str, float]) -> bool:
-    """Return whether RocksDB's statistics show that no background work is running or due."""
-    return not any(rocksdb[name] for name in ("compaction_pending", "running_compactions", "running_flushes"))
-
-
 def settle(cluster: LocalCluster) -> None:
     """Wait until every node has flushed and compacted its writes."""
 
     def has_settled(node: int) -> bool:
         storage = cluster.full_status(node)["storage"]
-        return bool(storage) and storage["flushed_index"] == storage["applied_index"] and is_settled(storage["rocksdb"])
+        is_flushed = storage and storage["flushed_index"] == storage["applied_index"]
+        return bool(is_flushed) and not any(storage["rocksdb"][name] for name in _BACKGROUND_WORK)
 
-    wait_until(lambda: all(map(has_settled, range(cluster.nodes))), "compaction has finished", SETTLES_WITHIN_MS, 500)
+    wait_until(lambda: all(map(has_settled, range(cluster.nodes))), "compaction has finished", _SETTLE_MS, 500)
 
 
 def stop_cleanly(cluster: LocalCluster) -> None:
     pids = cluster.pids(_NODE)
-    running = [psutil.Process(pid) for pid in pids.values()]
+    processes = [psutil.Process(pid) for pid in pids.values()]
     os.kill(pids["supervisor"], signal.SIGTERM)
-    _, left = psutil.wait_procs(running, timeout=_STOPS_WITHIN_S)
+    _, left = psutil.wait_procs(processes, timeout=_STOPS_WITHIN_S)
     assert not left, f"{left} did not stop"
 
 
@@ -112,17 +112,36 @@ def start_ms(cluster: LocalCluster, configuration: Config, node: int = _NODE) ->
     return (monotonic_ns() - begun_ns) / NS_PER_MS
 
 
-def restarts(cluster: LocalCluster, configuration: Config, rounds: int) -> Iterator[tuple[str, str, str]]:
-    """Yield a row of RESTART_COLUMNS for each way to stop a node."""
-    for way in ("a clean stop", "kill -9"):
-        times = []
-        for _ in range(rounds):
-            if way == "kill -9":
-                cluster.kill(_NODE)
-            else:
-                stop_cleanly(cluster)
-            times.append(start_ms(cluster, configuration))
-        yield way, f"{statistics.median(times):,.0f}", f"{max(times):,.0f}"
+def restart_ms(cluster: LocalCluster, configuration: Config, rounds: int, *, is_killed: bool) -> float:
+    """Stop and start the node repeatedly, and return the median time until its first linearizable read."""
+    times = []
+    for _ in range(rounds):
+        if is_killed:
+            cluster.kill(_NODE)
+        else:
+            stop_cleanly(cluster)
+        times.append(start_ms(cluster, configuration))
+    return statistics.median(times)
+
+
+def rebuild(cluster: LocalCluster, faults: list[str]) -> list[str]:
+    """Rebuild a follower while the other nodes take writes. Return the cells for its duration, latency and gap."""
+    if cluster.leader_of_all() == _NODE:
+        seconds_of(cluster, "transfer", "node0")
+    term, writer = cluster.status(cluster.leader_of_all())["term"], Writer(cluster, _WRITES_PER_S, range(_NODE))
+    with running(writer):
+        begun_ns = monotonic_ns()
+        seconds = seconds_of(cluster, "rebuild", f"node{_NODE}", "--force", "--discard")
+        gap_ms = writer.longest_gap_ms(begun_ns, monotonic_ns())
+    lost, elections = len(lost_writes(cluster, writer)), cluster.status(0)["term"] - term
+    if lost or writer.given_up or elections:
+        faults.append(f"during a rebuild: {lost} writes lost, {writer.given_up} given up, {elections} elections")
+    latencies = [(ended - begun) / NS_PER_MS for begun, ended in writer.times]
+    return [f"{seconds:,.1f}", _latency(latencies), f"{gap_ms:,.0f}"]
+
+
+def _latency(times_ms: list[float]) -> str:
+    return f"{percentile(times_ms, 0.5):.2f} / {percentile(times_ms, 0.99):.1f}"
 
 
 def random_reads(cluster: LocalCluster, keys: int, value_bytes: int) -> tuple[list[float], float]:
@@ -149,10 +168,9 @@ def seconds_of(cluster: LocalCluster, *arguments: str) -> float:
     return (monotonic_ns() - begun_ns) / NS_PER_S
 
 
-def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> Iterator[str]:
-    """Load the cluster with `keys` keys, run all measurements, and yield the formatted table cell for each of COLUMNS
-    except the first.
-    """
+def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int, faults: list[str]) -> Iterator[str]:
+    """Load the cluster, run all measurements, and yield the cells of both tables, without their first columns."""
+    yield f"{keys:,}"
     configuration, backup = config.load(cluster.config_path, environment={}), cluster.directory / "backup"
     begun_ns = monotonic_ns()
     load(cluster, keys, value_bytes)
@@ -163,12 +181,13 @@ def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> 
         sum(psutil.Process(pid).memory_full_info().pss for pid in cluster.pids(node).values()) for node in range(3)
     ]
     yield f"{max(memory) / 1e6:,.0f}"
-    yield f"{percentile(latencies, 0.5):.2f} / {percentile(latencies, 0.99):.2f}"
+    yield _latency(latencies)
     yield f"{keys_per_s:,.0f}"
-    yield from (median for _, median, _ in restarts(cluster, configuration, rounds))
+    for is_killed in (False, True):
+        yield f"{restart_ms(cluster, configuration, rounds, is_killed=is_killed):,.0f}"
     yield f"{seconds_of(cluster, 'backup', str(backup)):,.1f}"
     yield f"{sum(path.stat().st_size for path in backup.iterdir()) / 1e6:,.0f}"
-    yield f"{seconds_of(cluster, 'rebuild', f'node{_NODE}', '--force', '--discard'):,.1f}"
+    yield from rebuild(cluster, faults)
     random_reads(cluster, keys, value_bytes)
     cluster.stop()
     for node in range(cluster.nodes):
@@ -183,26 +202,19 @@ def main() -> int:
     parser.add_argument("--gigabytes", type=float, nargs="+", default=[0.5], metavar="N")
     parser.add_argument("--value-bytes", type=int, default=1_000)
     parser.add_argument("--rounds", type=int, default=5, help="the number of restarts of each kind")
-    parser.add_argument("--only-restart", action="store_true", help="measure only restarts, with a table for each size")
     arguments = parser.parse_args()
     if not 0 < arguments.value_bytes <= limits.VALUE_BYTES_MAX or min(*arguments.gigabytes, arguments.rounds) <= 0:
         parser.error("sizes and rounds must be positive, and a value has at most 1 MiB")
-    rows: list[list[str]] = []
+    rows, faults = [], list[str]()
     for gigabytes in arguments.gigabytes:
         keys = max(1, round(gigabytes * 1e9 / (len(key_of(0)) + arguments.value_bytes)))
-        print(f"{gigabytes:g} GB: {keys:,} keys, values of {arguments.value_bytes} bytes", flush=True)
+        row = [f"{gigabytes:g}"]
         with LocalCluster(3) as cluster:
-            if arguments.only_restart:
-                load(cluster, keys, arguments.value_bytes)
-                settle(cluster)
-                configuration = config.load(cluster.config_path, environment={})
-                print(tables.table(RESTART_COLUMNS, restarts(cluster, configuration, arguments.rounds)))
-                continue
-            rows.append([f"{gigabytes:g}"])
-            figures = measure(cluster, keys, arguments.value_bytes, arguments.rounds)
-            for name, figure in zip(COLUMNS[1:], figures, strict=True):
-                print(f"  {name}: {figure}", flush=True)
-                rows[-1].append(figure)
-    if rows:
-        print(tables.table(COLUMNS, rows))
-    return 0
+            figures = measure(cluster, keys, arguments.value_bytes, arguments.rounds, faults)
+            for name, figure in zip((*COLUMNS[1:], *RECOVERY_COLUMNS[1:]), figures, strict=True):
+                print(f"{gigabytes:g} GB, {name}: {figure}", flush=True)
+                row.append(figure)
+        rows.append(row)
+    print(tables.table(COLUMNS, [row[: len(COLUMNS)] for row in rows]), end="\n\n")
+    print(tables.table(RECOVERY_COLUMNS, [[row[0], *row[len(COLUMNS) :]] for row in rows]))
+    return results.report(results.CampaignResult({}, faults))

@@ -4,7 +4,7 @@
 
 lone, concurrent    One or 32 HTTP connections read at a follower, while 100 other keys are written per second. The
                     baseline is the same load with stale reads, measured in turns.
-killed-holder, frozen-holder, killed-leader
+killed-holder, frozen-holder
                     The longest time without an acknowledged write after the fault. Writes go to the other nodes, 200
                     per second, and all nodes get linearizable reads.
 first-read          A follower's first linearizable read after two seconds without readers, while the leader gets 1,500
@@ -21,17 +21,17 @@ from __future__ import annotations
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from bench.faults.leader_faults import killed
 from bench.harness import tables
-from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now, wait_until
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, wait_until
 from bench.harness.results import plain_parser
 from bench.load.dialects import KEYS_PER_REQUEST, Dialect, HttpDialect, RespDialect, key_of, value_of
 from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
@@ -122,12 +122,11 @@ class LocalReadsBenchmark:
         self._write(keys)
         return Sample(*(self._play(tape, self._ports("native")).per_second for _ in range(2)))
 
-    def pause_of_writes(self, *, of_leader: bool, is_killed: bool) -> Sample:
-        """Kill or freeze the leader or a follower while all followers hold leases, and return the longest pause."""
+    def pause_of_writes(self, *, is_killed: bool) -> Sample:
+        """Kill or freeze a follower while all followers hold leases, and return the longest pause."""
         cluster = self._cluster
         leader = cluster.leader_of_all()
-        victim = leader if of_leader else (leader + 1) % NODES
-        pids = cluster.pids(victim)
+        victim = (leader + 1) % NODES
         writer = _UniqueWriter(cluster, _WRITES_IN_FAULTS_PER_S, [node for node in range(NODES) if node != victim])
         reader = Reader(cluster, _READS_IN_FAULTS_PER_S, writer)
         with running(writer):
@@ -135,9 +134,8 @@ class LocalReadsBenchmark:
             with running(reader):
                 for node in set(range(NODES)) - {leader}:
                     wait_until(partial(self._holds_lease, node), f"node{node} holds a read lease")
-                pause_ms = writer.gap_during(_killed(pids) if is_killed else cluster.paused(victim), _AFTER_FAULT_MS)
-        if is_killed:
-            cluster.restart(victim)
+                fault = killed(cluster, victim) if is_killed else cluster.paused(victim)
+                pause_ms = writer.gap_during(fault, _AFTER_FAULT_MS)
         counts = {
             "requests were given up": writer.given_up + reader.given_up,
             "reads were stale": reader.stale,
@@ -181,12 +179,6 @@ class LocalReadsBenchmark:
         return [self._cluster.ports(node)[kind] for node in range(self._cluster.nodes)]
 
 
-@contextmanager
-def _killed(pids: Mapping[str, int]) -> Iterator[None]:
-    kill_now(pids)
-    yield
-
-
 def _reads(keys: Sequence[str], dialect: Dialect) -> list[TapeRequest]:
     return [TapeRequest(0, dialect.read(key), dialect.expected(key)) for key in keys]
 
@@ -212,8 +204,8 @@ class Row(NamedTuple):
         return [*cells, self.template.format(baseline), f"{statistics.median(values) / baseline:.2f}"]
 
 
-def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -> Row:
-    measure = partial(LocalReadsBenchmark.pause_of_writes, of_leader=of_leader, is_killed=is_killed)
+def _pause_row(fault: str, *, is_killed: bool = True) -> Row:
+    measure = partial(LocalReadsBenchmark.pause_of_writes, is_killed=is_killed)
     return Row(f"Write pause when {fault}", measure, "{:,.0f} ms")
 
 
@@ -223,7 +215,6 @@ ROWS = {
     "first-read": Row("First read at a follower that had no readers", LocalReadsBenchmark.first_read, "{:.1f} ms"),
     "killed-holder": _pause_row("a lease holder is killed"),
     "frozen-holder": _pause_row("a lease holder is frozen", is_killed=False),
-    "killed-leader": _pause_row("the leader is killed", of_leader=True),
     "new-keys": Row(
         "Read throughput for newly written keys, all nodes", LocalReadsBenchmark.new_keys, "{:,.0f}/s", min
     ),

@@ -26,9 +26,10 @@ from itertools import accumulate
 from multiprocessing.connection import Connection
 from typing import NamedTuple
 
-from bench.harness import results, tables
+from bench.harness import tables
 from bench.harness.cluster import LocalCluster
-from bench.harness.results import plain_parser
+from bench.harness.results import percentile, plain_parser
+from bench.load.paced import schedule
 from vaultdb import AsyncClient, Client
 from vaultdb.errors import TooStale
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
@@ -47,7 +48,6 @@ _NODES = 5
 _PREFIX = "quotes/"
 _VALUE_BYTES = 100
 _READ_PAUSE_MS = 2
-_FEED_PAUSE_S = 0.001
 
 
 class Quote(NamedTuple):
@@ -129,11 +129,8 @@ async def _feed(nodes: str, options: argparse.Namespace) -> list[Quote]:
         quotes.append(Quote(number, symbol, revision, monotonic_ns()))
 
     async with AsyncClient(nodes) as client, asyncio.TaskGroup() as puts:
-        start_ns = monotonic_ns()
-        for number in range(1, int(options.rate * options.seconds) + 1):
-            while number > options.rate * (monotonic_ns() - start_ns) / NS_PER_S:
-                await asyncio.sleep(_FEED_PAUSE_S)
-            puts.create_task(put(number, generator.randrange(options.symbols)))
+        async for number, _ in schedule(options.rate, options.seconds):
+            puts.create_task(put(number + 1, generator.randrange(options.symbols)))
     return quotes
 
 
@@ -207,15 +204,12 @@ def main() -> int:
         quotes, logs, seconds = measure(nodes, options)
     ages = ages_ms(quotes, (read for log in logs for read in log.reads))
     too_old, refused = sum(age > options.bound_ms for age in ages), sum(log.refused for log in logs)
-    delays = results.spread(
-        "ms",
-        [
-            max(log.applied_ns[quote.revision] - quote.acknowledged_ns, 0) / NS_PER_MS
-            for log in logs
-            for quote in quotes
-            if quote.revision in log.applied_ns  # a mirror that loads again skips revisions
-        ],
-    )
+    delays_ms = [
+        max(log.applied_ns[quote.revision] - quote.acknowledged_ns, 0) / NS_PER_MS
+        for log in logs
+        for quote in quotes
+        if quote.revision in log.applied_ns  # a mirror that loads again skips revisions
+    ]
     row = (
         f"{len(quotes) / seconds:,.0f}",
         options.mirrors,
@@ -224,7 +218,7 @@ def main() -> int:
         f"{100 * refused / max(len(ages) + refused, 1):.2f}%",
         too_old,
         f"{max(ages, default=0):.0f}",
-        f"{delays['ms_median']:.1f} / {delays['ms_p99']:.1f}",
+        f"{percentile(delays_ms, 0.5):.1f} / {percentile(delays_ms, 0.99):.1f}",
     )
     print(tables.table(COLUMNS, [row]))
     if too_old:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.harness import tables
-from bench.scorecard.rows import ROWS, ScorecardRow
+from bench.scorecard.rows import ROWS
 
 HEADING = "Scorecard"
 COLUMNS = ("row", "test", "VaultDB", "etcd")
@@ -35,11 +35,5 @@ def read(page: Path) -> dict[int, Cells]:
 def update(page: Path, measured: Mapping[int, Cells]) -> None:
     """Update these rows on the page, and keep the others."""
     cells = {**read(page), **measured}
-    rows = [_row(row, cells.get(row.number, Cells())) for row in ROWS]
+    rows = [(row.number, row.what, *cells.get(row.number, Cells())[:2]) for row in ROWS]
     tables.update(page, HEADING, tables.table(COLUMNS, rows))
-
-
-def _row(row: ScorecardRow, cells: Cells) -> tuple[object, ...]:
-    if row.section and cells.verdict == "met":
-        cells = Cells(f"see {row.section}", "–", cells.verdict)
-    return (row.number, row.what, cells.figure, cells.etcd_figure)

@@ -153,7 +153,7 @@ def headers_of(name: str, *options: str) -> set[str]:
     if name == "ycsb":
         return {tables.row(report.columns(["VaultDB", peer])) for peer in ("etcd", "Redis", "Valkey")}
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
-    return {tables.row(module.RESTART_COLUMNS if "--only-restart" in options else module.COLUMNS)}
+    return {tables.row(columns) for title, columns in vars(module).items() if title.endswith("COLUMNS")}
 
 
 @pytest.mark.parametrize("name", publish.PAGES)

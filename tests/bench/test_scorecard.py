@@ -56,6 +56,15 @@ def test_a_target_is_missed_by_its_figures_and_by_any_fault(
     assert (cells.figure, cells.verdict) == (figure, verdict), "of two runs, added up"
 
 
+@pytest.mark.parametrize(("is_quick", "verdict"), [(True, "met"), (False, "missed")])
+def test_only_a_full_run_must_reach_the_size_of_a_full_run(
+    monkeypatch: pytest.MonkeyPatch, verdict: str, *, is_quick: bool
+) -> None:
+    monkeypatch.setattr(scorecard, "_result_of", lambda *_: FOUND)
+    row = ROW._replace(is_met=lambda found: found["cuts"] >= 100, needs_full_run=True)
+    assert scorecard.ScorecardRunner(is_quick=is_quick, seed=None).measure(row).verdict == verdict
+
+
 def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
     commands = []
 
@@ -66,7 +75,7 @@ def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.Monke
     monkeypatch.setattr(scorecard, "_result_of", result_of)
     runner = scorecard.ScorecardRunner(is_quick=True, seed=3)
     runner.measure(ROW)
-    assert runner.measure(ROW._replace(etcd_figure="{cuts}")).etcd_figure == "14"
+    assert runner.measure(ROW._replace(has_etcd=True)).etcd_figure == "0 of 14"
     assert commands == [
         "a --cuts 1 --seed 3",
         "b --seed 3",
@@ -96,5 +105,4 @@ def test_every_figure_that_a_row_shows_can_be_formatted() -> None:
             return 1.0
 
     for row in ROWS:
-        for text in filter(None, (row.figure, row.etcd_figure)):
-            assert "{" not in text.format_map(Any())
+        assert "{" not in row.figure.format_map(Any())

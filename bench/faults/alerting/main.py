@@ -16,14 +16,9 @@ import sys
 
 from bench.faults.alerting.run import QUIET_S, run
 from bench.faults.alerting.scenarios import SCENARIOS
-from bench.harness import results, tables
+from bench.harness import results
 from bench.harness.isolation import SKIPPED
 from bench.harness.machines import missing_requirement
-
-COLUMNS = ("fault", "time to alert (s)", "time to clear (s)")
-"""The headings of the summary table. Each time in the table is the longest among the sources that report health
-problems: the health command, the HTTP endpoint, the monitor and the webhook.
-"""
 
 
 def main() -> int:
@@ -36,12 +31,6 @@ def main() -> int:
         return SKIPPED
     names = [*SCENARIOS] if arguments.scenarios is None else arguments.scenarios.split(",")
     rows = run(names, quiet_s=60 * arguments.quiet_minutes)
-    summary = [
-        (row.what, f"{max(row.reported_s.values()):.0f}", f"{max(row.ended_s.values()):.0f}" if row.ended_s else "–")
-        for row in rows
-        if row.reported_s
-    ]
-    print(f"\n{tables.table(COLUMNS, summary)}\n")
     print(f"load average: {os.getloadavg()[0]:.1f}")
     faults = [f"{row.what}: {one}" for row in rows for one in row.violations]
     figures = {

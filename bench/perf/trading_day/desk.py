@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic
 
+from bench.load.paced import schedule
 from bench.perf.large_data import key_of, value_of
 from vaultdb import AsyncClient
 from vaultdb.client import AsyncConsumer, AsyncTransaction, Key
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 VALUE_BYTES = 1_000
 """The size of the values that are stored before the run."""
@@ -73,14 +73,12 @@ class Desk:
 
     async def _repeat(self, name: str, call: Callable[[int], Awaitable[None]], per_s: float, seconds: float) -> None:
         """Call one workload on schedule. If a call has to wait for the previous one, its latency includes the wait."""
-        start = monotonic()
-        for number in range(math.ceil(seconds * per_s)):
-            begun = start + (number + random.random() / 2) / per_s if number else start
-            if begun > monotonic():
-                await asyncio.sleep(begun - monotonic())
-                begun = monotonic()
+        answered_ns = 0
+        async for number, due_ns in schedule(per_s, seconds, jitter=0.5):
+            begun_ns = due_ns if due_ns < answered_ns else monotonic_ns()
             await call(number)
-            self.latencies[name].append(1000 * (monotonic() - begun))
+            answered_ns = monotonic_ns()
+            self.latencies[name].append((answered_ns - begun_ns) / NS_PER_MS)
 
     async def _read(self, _: int) -> None:
         _expect("the limit", await self._client.get("limit"), _LIMIT)

@@ -17,8 +17,8 @@ from bench.harness.results import percentile
 HEADING = "Trading day"
 PLOT = "benchmarks-trading-day.svg"
 COLUMNS = (
-    "data (GB)", "minutes", "read / order / lock / scan p99 (ms)", "CPU per operation (ms)", "memory (MB)",
-    "disk writes, all / storage (MB/s)",
+    "data (GB)", "minutes", "read p99 (ms)", "order p99 (ms)", "lock p99 (ms)", "scan p99 (ms)",
+    "CPU time per operation (ms)", "memory (MB)", "disk writes (MB/s)",
 )  # fmt: skip
 _WORKLOADS = ("read", "order", "lock", "scan")
 WRITERS = ("storage", "consensus", "archiver")
@@ -83,10 +83,10 @@ def rows(gigabytes: float, samples: Sequence[Sample]) -> Iterator[list[str]]:
         yield [
             f"{gigabytes:g}",
             f"{start:.0f} to {end:.0f}{'' if period[0].is_warm else ' (warm-up)'}",
-            " / ".join(f"{p99_ms(period, workload):.1f}" for workload in _WORKLOADS),
+            *(f"{p99_ms(period, workload):.1f}" for workload in _WORKLOADS),
             f"{cpu:.2f}",
             f"{memory:,.0f}",
-            f"{written:.1f} / {written_mb_per_s(period, 'storage'):.1f}",
+            f"{written:.1f}",
         ]
 
 

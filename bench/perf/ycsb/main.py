@@ -285,7 +285,7 @@ def main() -> int:
     selection.add_argument("--summary", action="store_true", help="the promised figures, including failover")
     selection.add_argument("--features", action="store_true", help="the cost of retention, Flask and encryption")
     selection.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
-    selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '32 .*: A'")
+    selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '64 .*: A'")
     others = parser.add_mutually_exclusive_group()
     others.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of the other stores")
     others.add_argument("--alone", action="store_true", help="do not measure the other stores")

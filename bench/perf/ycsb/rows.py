@@ -36,8 +36,6 @@ class ClientSetup(NamedTuple):
 
 
 HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
-HTTP_FEW = ClientSetup("HTTP, 32 connections", "http", 32)
-HTTP_MANY = ClientSetup("HTTP, 128 connections", "http", 128)
 HTTP_LEADER = ClientSetup("HTTP, 256 connections to the leader", "http", 256, to_leader=True)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
 HTTP_FIXED = ClientSetup("HTTP, fixed rate", "http", 64, rate=2_200)
@@ -102,13 +100,6 @@ FEATURE_ROWS = (YcsbRow(HTTP, "C"), YcsbRow(HTTP, PUT))
 """The reads and the writes with which the cost of optional features is measured."""
 ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
-    *(
-        YcsbRow(setup, *what)
-        for setup in (HTTP_FEW, HTTP_MANY)
-        for what in (["A"], ["B"], ["C"], ["C", "stale"], [POST])
-    ),
-    YcsbRow(HTTP_FEW, PUT),
-    YcsbRow(HTTP_MANY, PUT),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
 )

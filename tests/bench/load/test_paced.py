@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import socketserver
 import threading
 from collections.abc import Iterator
+from itertools import pairwise
 
 import pytest
 
@@ -12,6 +14,7 @@ from bench.harness.results import percentile
 from bench.load import paced
 from bench.load.paced import DONE, LoadStats, PacedClients
 from tests.processes import PATIENCE_S
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 _REQUEST = b"how are you?"
 
@@ -47,6 +50,18 @@ def _offer(server: socketserver.ThreadingTCPServer) -> LoadStats:
     """Send 300 requests in 0.3 s on three connections."""
     with PacedClients([server.server_address[1]], 3, lambda reply: DONE if reply == b"very well" else None) as clients:
         return clients.offer([_REQUEST], 1_000, 0.3, paced.ANSWER_TIMEOUT_S)
+
+
+def test_the_schedule_is_never_early_and_leaves_nothing_out_after_a_stall() -> None:
+    async def follow() -> list[int]:
+        due_times = []
+        async for number, due_ns in paced.schedule(1_000, 0.1):
+            assert monotonic_ns() >= due_ns
+            due_times.append(due_ns)
+            sleep_ms(30 if number == 0 else 0)
+        return due_times
+
+    assert [after - before for before, after in pairwise(asyncio.run(follow()))] == [NS_PER_MS] * 99
 
 
 def test_every_scheduled_request_is_sent_however_late_the_replies_are(server: socketserver.ThreadingTCPServer) -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import socket
 import sys
+from collections.abc import AsyncIterator
 from contextlib import closing
 
 import pytest
@@ -16,17 +18,27 @@ from bench.perf.neighbours.connection import Address, Connection, Exchange
 from bench.perf.neighbours.main import OURS, Times
 from bench.perf.neighbours.workloads import ROWS
 from tests.patient import PatientCluster
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 PIPELINE = Exchange(2 * redis_command("GET", "a"), b"$1\r\n1\r\n$1\r\n1\r\n")
 READ = Exchange(http_request("GET", "/key/a"), b"right")
 
 
 def test_a_stall_counts_for_every_request_that_fell_due_during_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    elapsed: list[float] = []
-    durations = iter([0.25, 2.5, 0.25])
-    monkeypatch.setattr(main, "monotonic", lambda: sum(elapsed))
-    monkeypatch.setattr(main, "sleep", elapsed.append)
-    assert list(main.timed(lambda: elapsed.append(next(durations)), range(5))) == [250, 2_500, 1_500, 500, 250]
+    now_ms, durations_ms = 0, iter([250, 2_500, 250])
+
+    async def every_second() -> AsyncIterator[tuple[int, int]]:
+        nonlocal now_ms
+        for number in range(5):
+            now_ms = max(now_ms, 1_000 * number)
+            yield number, number * NS_PER_S
+
+    def request() -> None:
+        nonlocal now_ms
+        now_ms += next(durations_ms)
+
+    monkeypatch.setattr(main, "monotonic_ns", lambda: now_ms * NS_PER_MS)
+    assert asyncio.run(main.timed(request, every_second())) == [250, 2_500, 1_500, 500, 250]
 
 
 @pytest.mark.parametrize(
@@ -51,14 +63,8 @@ def test_a_wrong_or_incomplete_reply_is_an_error(exchange: Exchange, reply: byte
             connection.check(exchange)
 
 
-def test_a_row_pools_its_turns_and_is_compared_with_the_idle_row_of_its_transport() -> None:
-    found = {
-        "idle": {OURS: [Times([1], [1], [])]},
-        "tls-idle": {OURS: [Times([2], [4], [])]},
-        "tls": {OURS: [Times([1] * 198, [8], [10]), Times([6, 90], [8], [30])], "abc1234": [Times([7], [9], [16])]},
-    }
-    other = "abc1234: 7.0 / 9.0 / 16.0; throughput is now 0.80 ×"
-    assert main.cells(found, "tls")[1:] == ["6.00 (3.0 ×)", "8.00 (2.0 ×)", "20.0", other]
+def test_a_row_pools_its_turns() -> None:
+    assert main.cells([Times([1] * 198, [8], [10]), Times([6, 90], [8], [30])]) == ["6.0", "8.0", "20.0"]
 
 
 @pytest.mark.long
@@ -72,5 +78,6 @@ def test_every_row_is_measured_beside_another_store(
     monkeypatch.setattr(sys, "argv", ["neighbours", "--seconds", "0.1", "--turns", "1"])
     assert main.main() == 0
     lines = tables.find(capsys.readouterr().out)[tables.row(main.COLUMNS)].splitlines()
-    assert [line.split("|")[1].strip() for line in lines] == list(ROWS.values())
-    assert all("Redis: " in line or "etcd: " in line for line in lines)
+    rows = [[cell.strip() for cell in line.split("|")[1:3]] for line in lines]
+    assert [title for title, store in rows if store == OURS] == list(ROWS.values())
+    assert all(rows[at + 1][1] in main.PEERS for at, (_, store) in enumerate(rows) if store == OURS)

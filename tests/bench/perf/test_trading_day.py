@@ -38,9 +38,9 @@ def test_saved_samples_are_published_without_the_warm_up(tmp_path: Path, monkeyp
     monkeypatch.setattr(sys, "argv", ["trading-day", "--redraw", "--samples", str(tmp_path), "--update", str(page)])
     assert main.main() == 0
     assert page.read_text().splitlines()[4:] == [
-        "| 1 | 1 to 3 | 1.0 / 1.0 / 1.0 / 1.0 | 5.00 | 50 | 5.0 / 1.0 |",
-        "| 1 | 3 to 5 | 3.0 / 3.0 / 3.0 / 3.0 | 10.00 | 100 | 10.0 / 2.0 |",
-        "| 0.1 | 0 to 1 (warm-up) | 9.0 / 9.0 / 9.0 / 9.0 | 45.00 | 450 | 45.0 / 9.0 |",
+        "| 1 | 1 to 3 | 1.0 | 1.0 | 1.0 | 1.0 | 5.00 | 50 | 5.0 |",
+        "| 1 | 3 to 5 | 3.0 | 3.0 | 3.0 | 3.0 | 10.00 | 100 | 10.0 |",
+        "| 0.1 | 0 to 1 (warm-up) | 9.0 | 9.0 | 9.0 | 9.0 | 45.00 | 450 | 45.0 |",
     ]
     lines = ElementTree.parse(tmp_path / report.PLOT).findall(".//{*}path[@class='line reactive nofill']")
     assert len(lines) == 4 + 2 * len(PROCESSES) + len(report.WRITERS)

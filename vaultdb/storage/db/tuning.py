@@ -1,4 +1,4 @@
-"""RocksDB's options, and the reasons for them. `python -m bench many-keys` measures their effect.
+"""RocksDB's options, and the reasons for them. `python -m bench large-data` measures their effect.
 
 RocksDB's memory does not grow with the number of keys. It consists of:
 
