@@ -162,12 +162,12 @@ def test_a_lease_is_kept_until_the_end(client: Any) -> None:
 
 def test_a_lock_has_one_holder_at_a_time(client: Any) -> None:
     with second_client(client) as other:
-        with client.lock("nightly", owner="ann") as lock:
+        with client.lock("nightly", ttl_s=TTL_S, owner="ann") as lock:
             assert client.get("lock/nightly") == b"ann"
             with pytest.raises(errors.Taken, match="held by ann"), other.lock("nightly", wait_s=0):
                 pass
             assert client.txn(lock.held, then=[Key("report").put(b"1")])
-        with other.lock("nightly", wait_s=0) as next_one:
+        with other.lock("nightly", ttl_s=TTL_S, wait_s=0) as next_one:
             assert next_one.token > lock.token
             assert not client.txn(lock.held, then=[Key("report").put(b"late")])
 
@@ -177,10 +177,10 @@ def test_a_waiter_gets_the_lock_when_it_is_released(address: str) -> None:
         tokens: list[int] = []
 
         def wait() -> None:
-            with bob.lock("nightly") as lock:
+            with bob.lock("nightly", ttl_s=TTL_S) as lock:
                 tokens.append(lock.token)
 
-        with ann.lock("nightly") as first:
+        with ann.lock("nightly", ttl_s=TTL_S) as first:
             waiting = threading.Thread(target=wait)
             waiting.start()
         waiting.join()
@@ -202,7 +202,7 @@ def test_a_lost_lock_is_reported(client: Any) -> None:
 
 def test_an_election_is_visible_to_all_clients(client: Any) -> None:
     with client.watch(key="lock/election/desk") as changes:
-        with client.elect("desk", "ann") as leadership:
+        with client.elect("desk", "ann", ttl_s=TTL_S) as leadership:
             assert client.entry("lock/election/desk")[1:] == (b"ann", leadership.token)
         assert next(changes).changes == {"lock/election/desk": b"ann"}
         assert next(changes).deleted == {"lock/election/desk"}

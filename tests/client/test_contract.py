@@ -260,7 +260,7 @@ def test_numpy_numbers_are_accepted(client: Any) -> None:
     assert client.txn(Key("k").revision == Integer(revision + 1), then=Key("k").increment(2)).results == [4]
     with client.watch("k", from_revision=Integer(revision)) as changes:
         assert next(changes).revision == revision
-    with client.lease(Fraction(21, 2)) as lease:
+    with client.lease(Fraction(7201, 2)) as lease:
         assert lease.is_held
 
 

@@ -21,7 +21,8 @@ from vaultdb.client._core.requests import CheckHealth, PutMany, Request
 from vaultdb.errors import BadRequest, Busy, Forbidden, Lost, TooLarge, Unavailable, Undecided, Unknown, VaultError
 from vaultdb.testing import MemoryNode
 
-DELAY_S = 100
+DELAY_S = 250
+"""Half of it exceeds PATIENCE_S, but advancing the clock by all of it does not expire the session of a client."""
 """A `max_delay_s` that only `MemoryNode.advance` reaches."""
 
 

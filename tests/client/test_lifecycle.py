@@ -90,7 +90,7 @@ def test_a_forked_child_does_not_release_its_parents_lock_or_watch(address: str)
     """Planted bug: when the child leaves the `with` block, it releases the parent's lock and closes the parent's
     watch.
     """
-    with Client(address) as client, client.watch("n") as changes, client.lock("l") as lock:
+    with Client(address) as client, client.watch("n") as changes, client.lock("l", ttl_s=3_600) as lock:
         client.put("n", b"1")
         child = os.fork()
         if child == 0:

@@ -50,7 +50,7 @@ def test_long_scans_and_consumers_leave_no_cursor(memory_node: MemoryNode, any_c
     for _ in range(2):
         any_client.txn(then=[Key("t/").append(b"")] * 5_001, once=False)
     assert len(list(any_client.scan("t/", limit=10_001))) == 10_001
-    with any_client.consume("t/", "risk") as consumer:
+    with any_client.consume("t/", "risk", ttl_s=3_600) as consumer:
         assert next(consumer).number == 1
     assert not memory_node._api.scans.views._kept
 

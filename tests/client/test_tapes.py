@@ -390,7 +390,7 @@ def test_a_commit_in_a_task_does_not_cover_entries_that_are_read_after_the_call(
     async def main() -> None:
         async with AsyncClient(memory_node.address) as client:
             await client.txn(then=[Key("t/").append(b"")] * 2)
-            async with client.consume("t/", "c") as consumer:
+            async with client.consume("t/", "c", ttl_s=LONG_S) as consumer:
                 await anext(consumer)
                 commit = asyncio.create_task(consumer.commit())
                 await anext(consumer)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from bench.harness.cluster import HttpReply, LocalCluster
-from tests.patient import PatientCluster
+from tests.patient import PatientCluster, needs_to_end_within, with_enough_time
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.errors import Unavailable, Unknown
@@ -21,8 +21,7 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
-LEASE_MS = 12_000
-"""This is longer than the stalls of a busy machine."""
+LEASE_MS = 3_000
 
 
 @pytest.fixture(scope="module")
@@ -231,21 +230,27 @@ def test_ttl_is_never_early(three: LocalCluster) -> None:
 
 def test_keys_are_deleted_with_their_lease(three: LocalCluster) -> None:
     """Promise: a keepalive on any node extends a lease. Without keepalives, it expires together with all its keys."""
-    lease = post(three, 0, "/lease", {"ttl_ms": LEASE_MS}).json["lease"]
-    reply = three.request(1, "POST", f"/key?lease={lease}", b'{"member/a": "1", "member/b": "2"}')
-    assert reply.status == 200, reply
-    kept_ns = monotonic_ns()
-    for turn in range(LEASE_MS // 300 + 1):
-        threading.Event().wait(0.3)
-        begun_ns = monotonic_ns()
-        assert post(three, turn % NODES, f"/lease/{lease}/keepalive").status == 200
-        kept_ns = begun_ns
-    assert three.get(2, "member/a") == "1"
-    gone_ns = until_gone(three, "member/a")
-    assert (gone_ns - kept_ns) / NS_PER_MS >= LEASE_MS
-    assert three.get(1, "member/b") is None
-    reply = post(three, 2, f"/lease/{lease}/keepalive")
-    assert (reply.status, reply.json["code"]) == (404, "lease_not_found")
+
+    def scenario(ttl_ms: int) -> None:
+        kept_ns = monotonic_ns()
+        lease = post(three, 0, "/lease", {"ttl_ms": ttl_ms}).json["lease"]
+        with needs_to_end_within(ttl_ms, kept_ns):
+            reply = three.request(1, "POST", f"/key?lease={lease}", b'{"member/a": "1", "member/b": "2"}')
+            assert reply.status == 200, reply
+        for turn in range(12):
+            threading.Event().wait(ttl_ms / 10_000)
+            begun_ns = monotonic_ns()
+            with needs_to_end_within(ttl_ms, kept_ns):
+                assert post(three, turn % NODES, f"/lease/{lease}/keepalive").status == 200
+                assert three.get(2, "member/a") == "1"
+            kept_ns = begun_ns
+        gone_ns = until_gone(three, "member/a")
+        assert (gone_ns - kept_ns) / NS_PER_MS >= ttl_ms
+        assert three.get(1, "member/b") is None
+        reply = post(three, 2, f"/lease/{lease}/keepalive")
+        assert (reply.status, reply.json["code"]) == (404, "lease_not_found")
+
+    with_enough_time(scenario, LEASE_MS)
 
 
 def test_a_range_is_deleted_in_steps(three: LocalCluster) -> None:

@@ -25,6 +25,7 @@ from examples.positions import OverLimit, Positions
 from examples.strategy_config import Config, Strategy
 from examples.vault import Compacted, Refused, SessionVault, Undecided, Vault
 from examples.vault_locks import Election, FencedResource, Lock, Lost
+from tests.patient import TooSlow, needs_to_end_within, with_enough_time
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client import TEXT
@@ -34,7 +35,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
 TTL_MS = 5_000
-"""The TTL of leases that are meant to expire. It is long enough to survive a stall on a busy machine."""
+"""The TTL of leases that are meant to expire."""
 IDLE_S = 30.0
 """The longest time that `leader_killed` waits for writes. The test may already have finished writing."""
 HISTORY_REVISIONS = 20_000
@@ -138,6 +139,9 @@ class Program:
             if word in seen[-1]:
                 return seen[-1]
 
+    def has_exited(self) -> bool:
+        return self._process.poll() is not None
+
     def signal(self, number: signal.Signals) -> None:
         os.kill(self._process.pid, number)
 
@@ -158,25 +162,37 @@ def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_re
     """A lock alone cannot protect against this: the paused holder resumes and continues as if it still held the
     lock.
     """
-    hold = ("locks", "paused", "--ttl-ms", str(TTL_MS))
-    with Program(cluster, *hold[:2], "ann", *hold[2:]) as ann:
-        first = token_of(ann.line("holds token"))
-        ann.signal(signal.SIGSTOP)
-        with Program(cluster, *hold[:2], "bob", *hold[2:]) as bob:
-            second = token_of(bob.line("holds token"))
-            assert second > first
-            vault = Vault(addresses(cluster))
-            wait_until(lambda: (one := vault.get("lock/paused/work")) and "bob" in one.text, "bob works")
-            ann.signal(signal.SIGCONT)
-            assert token_of(ann.line("lost token")) == first  # she releases the lock that she lost, and bob keeps it
-            work = vault.get("lock/paused/work")
-            assert work is not None
-            assert work.text.startswith("bob")
-            bob.signal(signal.SIGKILL)
-        with Program(cluster, *hold[:2], "cid", *hold[2:], "--rounds", "2") as cid:
-            assert token_of(cid.line("holds token")) > second
-            cid.line("released token")
-    assert Vault(addresses(cluster)).get("lock/paused") is None, "a released lock is free at once"
+    vault = Vault(addresses(cluster))
+
+    def holder(owner: str, ttl_ms: int, *options: str) -> Program:
+        return Program(cluster, "locks", "paused", owner, "--ttl-ms", str(ttl_ms), *options)
+
+    def is_last_writer(owner: str) -> bool:
+        work = vault.get("lock/paused/work")
+        return work is not None and work.text.startswith(owner)
+
+    def scenario(ttl_ms: int) -> None:
+        with holder("ann", ttl_ms) as ann:
+            first = token_of(ann.line("holds token"))
+            ann.signal(signal.SIGSTOP)
+            with holder("bob", ttl_ms) as bob:
+                second = token_of(bob.line("holds token"))
+                assert second > first
+                wait_until(lambda: bob.has_exited() or is_last_writer("bob"), "bob works")
+                if not is_last_writer("bob"):
+                    raise TooSlow(bob.line("lost token"))
+                ann.signal(signal.SIGCONT)
+                assert (
+                    token_of(ann.line("lost token")) == first
+                )  # she releases the lock that she lost, and bob keeps it
+                assert is_last_writer("bob")
+                bob.signal(signal.SIGKILL)
+            with holder("cid", 600_000, "--rounds", "0") as cid:
+                assert token_of(cid.line("holds token")) > second
+                cid.line("released token")
+        assert vault.get("lock/paused") is None, "a released lock is free at once"
+
+    with_enough_time(scenario, TTL_MS)
 
 
 def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> None:
@@ -184,26 +200,31 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
 
     Planted bug in examples/vault_locks.py: a put without the comparison lets the late write through.
     """
-    ann = Lock(Vault(addresses(cluster)), "outside", "ann", ttl_ms=TTL_MS)
-    bob = Lock(Vault(addresses(cluster, 1)), "outside", "bob", ttl_ms=600_000)
-    resource = FencedResource()
-    resource.write(ann.acquire(), "ann 1")
-    assert ann.is_sure
-    assert not bob.try_acquire()
-    assert bob.acquire(within_s=PATIENCE_S) > ann.token
-    assert not ann.is_sure, "bob got the lock while ann could be sure of it: its lease ended early"
-    resource.write(bob.token, "bob 1")
-    with pytest.raises(Lost):
-        resource.write(ann.token, "ann 2")
-    with pytest.raises(Lost):
-        ann.put("outside", "ann 2")
-    with pytest.raises(Lost):
-        ann.keep_alive()
-    ann.release()
-    bob.keep_alive()
-    bob.put("outside", "bob 2")
-    assert resource.lines == ["ann 1", "bob 1"]
-    bob.release()
+
+    def scenario(ttl_ms: int) -> None:
+        ann = Lock(Vault(addresses(cluster)), f"outside{ttl_ms}", "ann", ttl_ms=ttl_ms)
+        bob = Lock(Vault(addresses(cluster, 1)), f"outside{ttl_ms}", "bob", ttl_ms=600_000)
+        resource = FencedResource()
+        with needs_to_end_within(ttl_ms):
+            resource.write(ann.acquire(), "ann 1")
+            assert ann.is_sure
+            assert not bob.try_acquire()
+        assert bob.acquire(within_s=PATIENCE_S) > ann.token
+        assert not ann.is_sure, "bob got the lock while ann could be sure of it: its lease ended early"
+        resource.write(bob.token, "bob 1")
+        with pytest.raises(Lost):
+            resource.write(ann.token, "ann 2")
+        with pytest.raises(Lost):
+            ann.put("outside", "ann 2")
+        with pytest.raises(Lost):
+            ann.keep_alive()
+        ann.release()
+        bob.keep_alive()
+        bob.put("outside", "bob 2")
+        assert resource.lines == ["ann 1", "bob 1"]
+        bob.release()
+
+    with_enough_time(scenario, TTL_MS)
 
 
 def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: LocalCluster) -> None:

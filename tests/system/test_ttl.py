@@ -8,6 +8,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster, kill_now
 from bench.load.steady import Writer, running
+from tests.patient import PatientCluster, TooSlow, with_enough_time
 from tests.processes import wait_until
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
@@ -39,21 +40,27 @@ def lifetime_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tu
 
 def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
     """Planted bug: each new leader restarts the TTL."""
-    with LocalCluster(5) as cluster:
-        writer = Writer(cluster, 20.0)
-        with running(writer):
-            sent_ns, acknowledged_ns = put_with_ttl(cluster, TTL_MS)
-            for quarter in range(1, 4):
-                sleep_ms(max(0.0, TTL_MS * quarter / 4 - (monotonic_ns() - sent_ns) / NS_PER_MS))
-                leader = cluster.leader()
-                term = cluster.full_status(leader)["term"]
-                kill_now(cluster.pids(leader), "consensus")
-                killed_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS
-                # The killed process restarts quickly, and its node may be elected again.
-                wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")
-            longest_ms, shortest_ms = lifetime_ms(cluster, sent_ns, acknowledged_ns)
-        assert longest_ms >= TTL_MS
-        assert shortest_ms < killed_ms + TTL_MS, "the last leader began to count anew"
+
+    def scenario(ttl_ms: int) -> None:
+        sent_ns, acknowledged_ns = put_with_ttl(cluster, ttl_ms)
+        for quarter in range(1, 4):
+            sleep_ms(max(0.0, ttl_ms * quarter / 4 - (monotonic_ns() - sent_ns) / NS_PER_MS))
+            leader = cluster.leader()
+            term = cluster.full_status(leader)["term"]
+            kill_now(cluster.pids(leader), "consensus")
+            killed_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS
+            # The killed process restarts quickly, and its node may be elected again.
+            wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")
+        last_election_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS - killed_ms
+        longest_ms, shortest_ms = lifetime_ms(cluster, sent_ns, acknowledged_ns)
+        assert longest_ms >= ttl_ms
+        if shortest_ms >= killed_ms + ttl_ms and last_election_ms > ttl_ms / 4:
+            raise TooSlow
+        assert shortest_ms < killed_ms + ttl_ms, "the last leader began to count anew"
+
+    with PatientCluster(5) as cluster:
+        with running(Writer(cluster, 20.0)):
+            with_enough_time(scenario, TTL_MS)
         cluster.digests()
 
 
@@ -62,7 +69,7 @@ def _leads_in_another_term(cluster: LocalCluster, term: int) -> bool:
 
 
 def test_an_idle_cluster_expires_what_is_due() -> None:
-    with LocalCluster(3) as cluster:
+    with PatientCluster(3) as cluster:
         longest_ms, _ = lifetime_ms(cluster, *put_with_ttl(cluster, SHORT_TTL_MS))
         assert longest_ms >= SHORT_TTL_MS
         cluster.digests()

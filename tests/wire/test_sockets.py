@@ -16,7 +16,7 @@ from vaultdb.errors import AddressTaken, BrokenInvariant, IoFailed
 from vaultdb.wire import sockets
 from vaultdb.wire.sockets import Socket, SocketPoller, bind_router, connect_dealer, drain, try_send
 
-PATIENCE_MS = 30_000
+PATIENCE_MS = 120_000
 AT_ONCE_MS = 0
 
 

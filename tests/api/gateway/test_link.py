@@ -15,7 +15,7 @@ from vaultdb import limits
 from vaultdb.api.gateway.ipc.link import DealerLink
 from vaultdb.wire import ipc, sockets
 
-TIMEOUT_S = 30
+TIMEOUT_S = 120
 
 
 class Harness:

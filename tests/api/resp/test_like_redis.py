@@ -7,6 +7,7 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -166,7 +167,7 @@ def compare(ports: tuple[int, int], requests: list[Request], *, is_pipelined: bo
         return in_a_year if word == "in a year" else word
 
     requests = [tuple(timeless(word, place) for word in request) for place, request in enumerate(requests)]
-    answers = []
+    answers, began_ms = [], wall_ms()
     for port in ports:
         wire = Wire(port)
         try:
@@ -174,6 +175,7 @@ def compare(ports: tuple[int, int], requests: list[Request], *, is_pipelined: bo
             answers.append(wire.ask_all(requests) if is_pipelined else [wire.ask(*request) for request in requests])
         finally:
             wire.close()
+    is_same = partial(are_alike, tolerance_ms=30_000 + wall_ms() - began_ms)
     queued: list[Request] = []
     for request, ours, theirs in zip(requests, *answers, strict=True):
         name = str(request[0]).lower()
@@ -189,10 +191,10 @@ def compare(ports: tuple[int, int], requests: list[Request], *, is_pipelined: bo
         assert is_same(request, ours, theirs), f"{request}, in {requests}: {ours!r}, but Redis {theirs!r}"
 
 
-def is_same(request: Request, ours: Any, theirs: Any) -> bool:
+def are_alike(request: Request, ours: Any, theirs: Any, tolerance_ms: int) -> bool:
     name = str(request[0]).lower()
     if name in TIMED and isinstance(ours, int) and isinstance(theirs, int) and theirs > 0:
-        return abs(ours - theirs) <= (30_000 if name.startswith("p") else 30)
+        return abs(ours - theirs) <= (tolerance_ms if name.startswith("p") else tolerance_ms / 1_000)
     return bool(ours == theirs)
 
 

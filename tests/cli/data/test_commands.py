@@ -90,7 +90,7 @@ def test_negative_numbers_are_values(client: Client[bytes]) -> None:
     """Planted bug: every argument that starts with a dash is parsed as an option, so negative values cannot be set from
     a shell.
     """
-    output_of("put", "position", "-300", "--ttl", "60")
+    output_of("put", "position", "-300", "--ttl", "3600")
     assert client.get("position") == b"-300"
     assert output_of("incr", "position", "-1", "--min", "-301") == "-301\n"
     output_of("put", "spread", "-0,5")

@@ -52,7 +52,8 @@ def test_lines_can_be_given_as_arguments(client: Client[bytes]) -> None:
     revision = client.put("limit", b"400")
     held = ("if exists limit", f"if revision limit = {revision}", "if value limit > 300", "if revision limit != 0")
     assert (
-        output_of("txn", *held, "then put limit ff00 --hex --ttl 60", "del none") == f"limit\t{revision + 1}\nnone\t0\n"
+        output_of("txn", *held, "then put limit ff00 --hex --ttl 3600", "del none")
+        == f"limit\t{revision + 1}\nnone\t0\n"
     )
     assert client.get("limit") == b"\xff\x00"
     assert run("txn", f"if revision limit < {revision}", "del limit").exit_code == EXIT_NO
