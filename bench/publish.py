@@ -6,7 +6,8 @@
 
 In each section that has a table, every `python -m bench NAME` in backticks is run, and the tables that these commands
 print replace those of the section. The line below the section's heading then names the release, its build and the
-machine. Other text never changes, so compare it with the new figures.
+machine. The README's table of rates is copied from the benchmarks page. Other text never changes, so compare it with
+the new figures.
 
 Results are written even if a command fails, as it does when it misses a target, unless rows are missing. The exit
 status is 0 only if all commands succeeded; otherwise, read their output before you commit the page.
@@ -40,6 +41,25 @@ _SELF_UPDATING = {scorecard.HEADING, trading_day.HEADING}
 """The sections whose benchmarks take `--update PAGE` and write the page themselves, because they also draw a chart or
 save each row as soon as it is measured.
 """
+README = ROOT / "README.md"
+_README_ROWS = {
+    "Reads, 64 connections": "Reads/s, 64 connections",
+    "Half reads and half writes, 64 connections": "50% reads and 50% writes per second, 64 connections",
+    "Writes, 256 connections": "Writes/s, 256 connections to the leader",
+    "Writes, one connection": "Writes/s, one connection",
+}
+"""The rows of the README's table, and the rows of the comparison on the benchmarks page that they repeat."""
+
+
+def with_current_rates(readme: str, page: str) -> str:
+    """Return the README with the rates from the page. Each other store's rate is followed by its ratio to ours."""
+    for title, figure in _README_ROWS.items():
+        cells = page.split(f"\n| {figure} |")[1].split("|")[1:6]
+        ours, _source, etcd, redis, valkey = (int(cell.replace(",", "")) for cell in cells)
+        others = [(rate, rate / ours) for rate in (etcd, valkey, redis)]
+        shown = (f"{rate:,} ({ratio:.{2 if ratio < 1 else 1 if ratio < 10 else 0}f} ×)" for rate, ratio in others)
+        readme = re.sub(rf"(?m)^\| {title} \|.*", tables.row([title, f"{ours:,}", *shown]), readme)
+    return readme
 
 
 def commands(section: str) -> list[list[str]]:
@@ -124,6 +144,8 @@ def main() -> int:
                 problems.append(f"{heading!r} was written, but its benchmark failed a check; see the output above.")
         except ValueError as error:
             problems.append(f"{heading!r} is unchanged: {error}")
+    if page == PAGES["benchmarks"]:
+        README.write_text(with_current_rates(README.read_text("utf-8"), page.read_text("utf-8")), "utf-8")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

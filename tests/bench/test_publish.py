@@ -167,6 +167,13 @@ def test_every_table_of_a_page_is_printed_by_the_commands_of_its_section(name: s
         assert not printed or publish.CONDITIONS.match(section), f"{heading} does not name its release"
 
 
+def test_the_readme_has_the_rates_of_the_benchmarks_page() -> None:
+    readme, page = (path.read_text(encoding="utf-8") for path in (publish.README, publish.PAGES["benchmarks"]))
+    (rows,) = (rows for header, rows in tables.find(readme).items() if "requests per second" in header)
+    emptied = "".join(f"|{row.split('|')[1]}| 0 |\n" for row in rows.splitlines())
+    assert publish.with_current_rates(emptied, page) == rows
+
+
 def test_the_scorecard_has_the_current_tests(tmp_path: Path) -> None:
     text, copy = publish.PAGES["reliability"].read_text(encoding="utf-8"), tmp_path / "page.md"
     copy.write_text(text, encoding="utf-8")
