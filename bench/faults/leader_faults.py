@@ -26,7 +26,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from bench.harness import network, results, strace
-from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now, wait_until
 from bench.harness.etcd import EtcdCluster
 from bench.harness.etcd import missing_requirement as why_no_etcd
 from bench.harness.hosts import HostCluster
@@ -143,12 +143,11 @@ class FaultRounds:
         """Wait until each load has had a success with a request that started after this call. Record a violation if
         that takes too long.
         """
-        now_ns, deadline_ns = monotonic_ns(), deadline_after_ms(_GIVE_UP_MS)
-        while not all(load.has_succeeded(now_ns) for load in self.loads):
-            if ms_until(deadline_ns) < 0:
-                self.violations.append(f"{name}: nothing succeeded within {_GIVE_UP_MS} ms")
-                return
-            sleep_ms(_POLL_MS)
+        now_ns = monotonic_ns()
+        try:
+            wait_until(lambda: all(load.has_succeeded(now_ns) for load in self.loads), name, _GIVE_UP_MS, _POLL_MS)
+        except TimeoutError:
+            self.violations.append(f"{name}: nothing succeeded within {_GIVE_UP_MS} ms")
 
 
 def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, store: str) -> CampaignResult:

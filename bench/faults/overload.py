@@ -66,8 +66,8 @@ AnyCluster = LocalCluster | EtcdCluster
 class OverloadProtocol(NamedTuple):
     """The port, request encodings and expected refusals of one protocol."""
 
-    port: Callable[[AnyCluster, int], int]
-    """Returns the port of a node."""
+    port: str
+    """The name of the port in `LocalCluster.ports`. etcd has only one."""
     put: Callable[[str], bytes]
     """Returns the request that sets a key to VALUE."""
     get: Callable[[str], bytes]
@@ -82,29 +82,23 @@ def _etcd(path: str, **fields: str) -> bytes:
     )
 
 
-def _port(kind: str) -> Callable[[AnyCluster, int], int]:
-    return lambda cluster, node: (
-        cluster.http_address(node)[1] if isinstance(cluster, EtcdCluster) else cluster.ports(node)[kind]
-    )
-
-
 PROTOCOLS = {
     "http": OverloadProtocol(
-        _port("http"),
+        "http",
         lambda key: http_request("PUT", f"/key/{key}", VALUE),
         lambda key: http_request("GET", f"/key/{key}"),
         paced.classify_http,
         frozenset(("429", "503")),
     ),
     "redis": OverloadProtocol(
-        _port("native"),
+        "native",
         lambda key: redis_command("SET", key, VALUE),
         lambda key: redis_command("GET", key),
         paced.classify_redis,
         frozenset(("TRYAGAIN", "CLUSTERDOWN")),
     ),
     "etcd": OverloadProtocol(
-        _port("http"),
+        "http",
         lambda key: _etcd("/v3/kv/put", key=key, value=VALUE),
         lambda key: _etcd("/v3/kv/range", key=key),
         paced.classify_http,
@@ -265,7 +259,11 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
     requests = [make[n % len(make)](f"key-{rng.randrange(KEYS):06d}") for n in range(_REQUESTS)]
     leader = _leader(cluster)
     stopped = (leader[0] + 1) % NODES
-    ports = [protocol.port(cluster, node) for node in range(NODES) if node != stopped]
+    ports = [
+        cluster.http_address(node)[1] if isinstance(cluster, EtcdCluster) else cluster.ports(node)[protocol.port]
+        for node in range(NODES)
+        if node != stopped
+    ]
     with high_priority(), PacedClients(ports, _CONNECTIONS, protocol.classify) as clients:
         peak = find_peak(clients, requests)
         before = clients.offer(requests, peak / 2, _BEFORE_S)

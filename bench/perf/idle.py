@@ -1,9 +1,9 @@
 """Measures the cost of five idle nodes: processor time in percent of one core, and memory as the sum of proportional
 set sizes.
 
-    python -m bench idle [--seconds 20] [--pages 1]
+    python -m bench idle [--seconds 20]
 
-The monitor and the launcher are counted separately. `--pages` opens the monitor's page that many times, as browsers do.
+The monitor and the launcher are counted separately. The monitor's page is open, as in one browser.
 The exit status is 0 only if the nodes use less than 10 % of a core, and the monitor less than 3 %.
 """
 
@@ -53,12 +53,8 @@ def page(cluster: LocalCluster) -> Iterator[None]:
 def main() -> int:
     parser = plain_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=20.0)
-    parser.add_argument("--pages", type=int, default=1)
-    arguments = parser.parse_args()
-    seconds: float = arguments.seconds
-    with LocalCluster(5) as cluster, contextlib.ExitStack() as pages:
-        for _ in range(arguments.pages):
-            pages.enter_context(page(cluster))
+    seconds: float = parser.parse_args().seconds
+    with LocalCluster(5) as cluster, page(cluster):
         sleep_ms(_SETTLE_MS)
         pids = {name: [cluster.pids(node)[name] for node in range(5)] for name in cluster.pids(0)}
         pids["scripts"] = [child.pid for pid in pids["api"] for child in psutil.Process(pid).children(recursive=True)]

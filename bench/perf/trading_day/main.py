@@ -1,15 +1,13 @@
 """Runs a trading desk's workloads on three nodes with an archive, and reports how the costs change over time.
 
     python -m bench trading-day [--gigabytes 1 0.1] [--minutes 20] [--samples DIRECTORY] [--update PAGE]
-    python -m bench trading-day --samples DIRECTORY --redraw [--update PAGE]
 
 There is one run for each size. It begins when the data has been loaded, compacted and archived. One Python client then
 writes 2,000 keys with TTLs per second, places orders, takes locks, consumes and trims a tape, keeps two mirrors, reads
 and scans. A wrong result ends the run.
 
 The table leaves out the warm-up, which lasts until the history has discarded the loaded data, and compares the two
-halves of the rest. The plot shows the whole run with the first size. With --samples, the sizes can be run separately,
-even at the same time, and combined with --redraw. TMPDIR needs room for about eight times the data.
+halves of the rest. The plot shows the whole run with the first size. TMPDIR needs eight times the data's size.
 """
 
 from __future__ import annotations
@@ -104,19 +102,17 @@ def fill_block_caches(cluster: LocalCluster, keys: int) -> None:
 
 
 def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> None:
-    """Prepare a running cluster, and record a run. The file gets the name `path` only if all results were correct."""
+    """Prepare a running cluster, and write the samples of a run to `path`."""
     keys = max(1, round(gigabytes * 1e9 / (len(large_data.key_of(0)) + VALUE_BYTES)))
     print(f"Loading and archiving {gigabytes:g} GB.", flush=True)
     large_data.load(cluster, keys, VALUE_BYTES)
     large_data.settle(cluster)
-    partial = path.with_suffix(".partial")
-    with archiving(cluster, str(cluster.directory / "archive"), _FIRST_CHECK_MS) as archiver, partial.open("w") as file:
+    with archiving(cluster, str(cluster.directory / "archive"), _FIRST_CHECK_MS) as archiver, path.open("w") as file:
         fill_block_caches(cluster, keys)
         print(f"Trading for {seconds / 60:g} minutes.", flush=True)
         asyncio.run(record(cluster, archiver.pid, keys, seconds, file))
         index = cluster.status(0)["commit_index"]
         wait_until(lambda: has_archived(cluster, index), "the archive has all writes", poll_ms=200)
-    partial.replace(path)
 
 
 def main() -> int:
@@ -124,23 +120,17 @@ def main() -> int:
     parser.add_argument("--gigabytes", type=float, nargs="+", default=[1, 0.1], metavar="N")
     parser.add_argument("--minutes", type=float, default=20, help="the length of each run")
     parser.add_argument("--samples", type=Path, metavar="DIRECTORY", help="where the samples and the plot are kept")
-    parser.add_argument("--redraw", action="store_true", help="report the samples of earlier runs, and run nothing")
-    parser.add_argument(
-        "--update", type=Path, metavar="PAGE", help="write the table to this page, and the plot beside it"
-    )
+    parser.add_argument("--update", type=Path, metavar="PAGE", help="the page for the table; the plot goes beside it")
     options = parser.parse_args()
-    if min(*options.gigabytes, options.minutes) <= 0 or (options.redraw and not options.samples):
-        parser.error("sizes and minutes must be positive, and --redraw requires --samples")
+    if min(*options.gigabytes, options.minutes) <= 0:
+        parser.error("sizes and minutes must be positive")
     directory = options.samples or Path(tempfile.mkdtemp(prefix="trading-day-"))
     directory.mkdir(parents=True, exist_ok=True)
     runs = {}
     for gigabytes in options.gigabytes:
         path = directory / f"{gigabytes:g}GB.jsonl"
-        if not options.redraw:
-            with LocalCluster(3, settings=_SETTINGS) as cluster:
-                run(cluster, gigabytes, 60 * options.minutes, path)
-        elif not path.exists():
-            parser.error(f"{directory} has no finished run with {gigabytes:g} GB")
+        with LocalCluster(3, settings=_SETTINGS) as cluster:
+            run(cluster, gigabytes, 60 * options.minutes, path)
         runs[gigabytes] = [Sample(**json.loads(line)) for line in path.read_text().splitlines()]
     table = tables.table(COLUMNS, [row for size, samples in runs.items() for row in report.rows(size, samples)])
     plot = (options.update.parent if options.update else directory) / report.PLOT

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -29,13 +30,15 @@ def sample(cost: float, *, is_warm: bool = True) -> Sample:
     return Sample(60, is_warm, latencies, *(dict.fromkeys(PROCESSES, cost * unit) for unit in (0.1, 60, 10)))
 
 
-def test_saved_samples_are_published_without_the_warm_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_samples_are_published_without_the_warm_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     samples = [sample(9, is_warm=False), sample(1), sample(1), sample(1), sample(3)]
     (tmp_path / "1GB.jsonl").write_text("\n".join(json.dumps(one._asdict()) for one in samples))
     (tmp_path / "0.1GB.jsonl").write_text(json.dumps(samples[0]._asdict()))
     page = tmp_path / "page.md"
     page.write_text(f"## {report.HEADING}\n\n{tables.table(report.COLUMNS)}\n")
-    monkeypatch.setattr(sys, "argv", ["trading-day", "--redraw", "--samples", str(tmp_path), "--update", str(page)])
+    monkeypatch.setattr(main, "LocalCluster", lambda *_, **__: nullcontext())
+    monkeypatch.setattr(main, "run", lambda *_: None)
+    monkeypatch.setattr(sys, "argv", ["trading-day", "--samples", str(tmp_path), "--update", str(page)])
     assert main.main() == 0
     assert page.read_text().splitlines()[4:] == [
         "| 1 | 1 to 3 | 1.0 | 1.0 | 1.0 | 1.0 | 5.00 | 50 | 5.0 |",
