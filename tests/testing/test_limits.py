@@ -111,10 +111,9 @@ def test_import_and_export_wait_for_a_low_limit(node: MemoryNode, monkeypatch: p
     simulated = SimpleNamespace(
         monotonic_ns=lambda: now_ms() * clock.NS_PER_MS,
         deadline_after_ms=lambda ms: (now_ms() + ms) * clock.NS_PER_MS,
-        ms_until=lambda ns: ns / clock.NS_PER_MS - now_ms(),
         sleep_ms=lambda _: node.advance(20),
     )
-    monkeypatch.setattr("vaultdb.files.store.clock", simulated)
+    monkeypatch.setattr("vaultdb.client._failover.clock", simulated)
     store = TransferStore([(node.address, 1)], timeout_s=PATIENCE_S, retry_timeout_s=30, token=node.token("desk"))
     node.limit("desk", reads=1, writes=1)
     group = [ImportRecord(line, f"k{line}", b"") for line in range(100)]

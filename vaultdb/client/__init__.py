@@ -12,6 +12,7 @@
     environment.py, times.py       default addresses, and the parsing of times
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
+    _failover.py                   sends such requests to one node after another
 
 A call passes through three private packages: `_batching` combines it with concurrent calls, `_core` chooses a node and
 retries, and `_transport` sends the bytes.

@@ -10,25 +10,15 @@ import contextlib
 import http.client
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote, urlsplit
 
+from vaultdb.client._failover import Address, Failover, summary
 from vaultdb.client._transport.error_decoder import decode_http_error
-from vaultdb.errors import (
-    ConfigInvalid,
-    Forbidden,
-    NotFound,
-    Rejected,
-    Unauthorized,
-    Unavailable,
-    Unknown,
-    VaultError,
-)
+from vaultdb.client.node_http import NodeHttpClient
+from vaultdb.errors import ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
-
-if TYPE_CHECKING:
-    from vaultdb.client.node_http import NodeHttpClient
 
 Document = dict[str, Any]
 
@@ -149,17 +139,12 @@ class ClusterAdmin:
         The response is a tar archive of `length` bytes, which the caller must read and close. If the connection breaks,
         reading raises OSError or ends early.
         """
-        failures: list[VaultError] = []
-        for host, port in self._followers_first():
-            try:
-                self._request(host, port, "GET", "/health/ready", None)
-                return self._begin_backup(host, port)
-            except (Rejected, Unknown) as error:
-                failures.append(error)
-        refusals = [error for error in failures if isinstance(error, Unauthorized | Forbidden)]
-        if refusals or len(failures) == 1:  # other nodes would refuse that token too
-            raise (refusals or failures)[0]
-        raise Unavailable(f"no node could start a backup: {_summary(failures)}")
+
+        def begin(address: Address) -> http.client.HTTPResponse:
+            self._request(*address, "GET", "/health/ready", None)
+            return self._begin_backup(*address)
+
+        return Failover(self._followers_first()).call(begin, give_up=_backup_error)
 
     def backup_here(self) -> http.client.HTTPResponse:
         """Start a backup of the data that one node has applied, without consulting the leader. This client must have
@@ -186,8 +171,6 @@ class ClusterAdmin:
         return sorted(self._addresses, key=lambda address: order.get(address, 2))
 
     def _node(self, host: str, port: int, timeout_s: float) -> NodeHttpClient:
-        from vaultdb.client.node_http import NodeHttpClient  # imported late, to keep this module cheap to import
-
         return NodeHttpClient(host, port, timeout_s=timeout_s, trust=self._trust, token=self._token)
 
     def _begin_backup(self, host: str, port: int, query: str = "") -> http.client.HTTPResponse:
@@ -204,26 +187,16 @@ class ClusterAdmin:
         return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
-        failures: list[Unavailable] = []
-        for host, port in self._addresses:
+        def send(address: Address) -> Document:
             try:
-                return self._request(host, port, method, path, body)
-            except Unavailable as error:
-                failures.append(error)
-            except NotFound:
+                return self._request(*address, method, path, body)
+            except NotFound as error:
                 if path != _VERSION_PATH:
                     raise
-                failures.append(
-                    NotReached(f"{hosts.with_port(host, port)} runs a release that does not report its versions")
-                )
-        # An error from a node that answered says more than a connection failure, so prefer the last of those.
-        answered = [error for error in failures if not isinstance(error, NotReached)]
-        if answered:
-            raise answered[-1]
-        reasons = _summary(failures)
-        raise Unavailable(
-            f"no node is responding: {reasons}. Check that the nodes are running and the addresses are correct"
-        )
+                node = hosts.with_port(*address)
+                raise NotReached(f"{node} runs a release that does not report its versions") from error
+
+        return Failover(self._addresses).call(send, lambda error: isinstance(error, Unavailable))
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
         """Send a request to one node. Raises NotReached if it is safe to try another node instead."""
@@ -255,13 +228,11 @@ class NotReached(Unavailable):
     """A node could not be reached or did not respond, so the request can be sent to another one."""
 
 
-def _summary(failures: Sequence[VaultError]) -> str:
-    """Join the error messages, merging those that differ only in the address they begin with."""
-    by_reason: dict[str, list[str]] = {}
-    for message in dict.fromkeys(map(str, failures)):
-        address, _, why = message.partition(" ")
-        by_reason.setdefault(why, []).append(address)
-    return "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
+def _backup_error(failures: Sequence[VaultError]) -> VaultError:
+    refusals = [error for error in failures if isinstance(error, Unauthorized | Forbidden)]
+    if refusals or len(failures) == 1:  # other nodes would refuse that token too
+        return (refusals or failures)[0]
+    return Unavailable(f"no node could start a backup: {summary(failures)}")
 
 
 def address_of(url: str) -> tuple[str, int]:

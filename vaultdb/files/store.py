@@ -5,25 +5,21 @@ from __future__ import annotations
 import base64
 import http.client
 import json
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from vaultdb import limits
 from vaultdb.client._core.requests import key_of
-from vaultdb.client._core.retry_log import RetryLog
+from vaultdb.client._failover import Address, Failover, best_error
 from vaultdb.client.node_http import Headers, NodeHttpClient, Response
-from vaultdb.errors import BadRequest, Busy, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.errors import BadRequest, Unavailable, Unknown, VaultError
 from vaultdb.files.records import ExportedPart, ImportRecord
 from vaultdb.kv.parts import TYPE_FIELD
 from vaultdb.net.tls import Trust
-from vaultdb.runtime import clock
 
-T = TypeVar("T")
-
-_PAUSE_MS = 200
 _REVISION = "vaultdb-revision"
 _HISTORY_LISTS = ("purges", "changes")
 _ROW_BYTES_MAX = limits.HTTP_BODY_BYTES_MAX
@@ -44,15 +40,12 @@ class TransferStore:
         """`timeout_s` applies to one response, and `retry_timeout_s` to all retries of a call. `trust` is None if the
         nodes do not use TLS.
         """
-        self._nodes = deque(
-            NodeHttpClient(host, port, timeout_s=timeout_s, trust=trust, token=token) for host, port in addresses
-        )
-        """A client for each node. The first one is in use."""
-        self._retry_timeout_s = retry_timeout_s
-        self._retry_log = RetryLog()
+        self._nodes = {one: NodeHttpClient(*one, timeout_s=timeout_s, trust=trust, token=token) for one in addresses}
+        self._failover = Failover(addresses, retry_timeout_s)
 
     def close(self) -> None:
-        self._nodes[0].close()
+        for node in self._nodes.values():
+            node.close()
 
     def put(self, group: Sequence[ImportRecord], name: str) -> int:
         """Write the records atomically under the idempotency key `name`, and return the revision.
@@ -61,38 +54,16 @@ class TransferStore:
         """
         path, body = _request_of(group)
         headers = [("Idempotency-Key", name), ("Content-Type", "application/json")]
-        return int(
-            self._with_retries(lambda: self._request("POST", path, body, headers), Rejected, Unknown)["revision"]
-        )
-
-    def _with_retries(self, call: Callable[[], T], *retried: type[VaultError]) -> T:
-        """Repeat a call after temporary errors of the types `retried`. The time that a rate limit needs to recover
-        from earlier requests does not count towards the timeout.
-        """
-        started_ns = clock.monotonic_ns()
-        deadline_ns = clock.deadline_after_ms(self._retry_timeout_s * 1000)
-        was_unknown = False
-        while True:
-            try:
-                return call()
-            except retried as error:
-                if error.retry_after_s is None:
-                    raise
-                if isinstance(error, Busy) and error.retry_after_s > 1:  # With a limit of 0, it is always 1.
-                    deadline_ns = clock.deadline_after_ms((error.retry_after_s + self._retry_timeout_s) * 1000)
-                was_unknown |= isinstance(error, Unknown)
-                if clock.ms_until(deadline_ns) <= 0:
-                    raise Unknown(str(error)) if was_unknown else error from error
-                self._retry_log.report(error, started_ns, clock.monotonic_ns(), deadline_ns)
-            self._next_node()
-            clock.sleep_ms(_PAUSE_MS)
+        send = partial(self._request, "POST", path, body, headers)
+        return int(self._failover.call(send, _is_temporary, waits_for=VaultError, give_up=_write_error)["revision"])
 
     def count(self, prefix: str) -> int | None:
         """Return the number of keys with this prefix, or None on an error. Counting many millions can time out, and
         would on any node, so it is not retried.
         """
+        send = partial(self._request, "GET", f"/keys?prefix={quote(prefix, safe='')}&count=true", b"", ())
         try:
-            return int(self._request("GET", f"/keys?prefix={quote(prefix, safe='')}&count=true")["count"])
+            return int(self._failover.call(send, lambda _: False)["count"])
         except VaultError:
             return None
 
@@ -119,8 +90,13 @@ class TransferStore:
         `at` is the query parameter that selects an earlier revision or time. The iterator raises Unavailable if the
         stream ends early.
         """
-        path = f"/keys?{urlencode({'prefix': prefix, **at})}"
-        return self._with_retries(lambda: self._start_scan(path), Busy)
+
+        def start(address: Address) -> tuple[int, Iterator[tuple[str, bytes]]]:
+            node = self._nodes[address]
+            lines = self._lines(node, f"/keys?{urlencode({'prefix': prefix, **at})}")
+            return int(next(lines)["revision"]), self._rows(node.address, lines)
+
+        return self._failover.call(start, lambda error: _is_temporary(error) and not isinstance(error, Unknown))
 
     def scan_with_parts(
         self, prefix: str, at: Mapping[str, str | int] = MappingProxyType({}), *, ttls: bool
@@ -134,18 +110,6 @@ class TransferStore:
             if ttls:
                 raise
             return self.scan(prefix, at)  # A node of an earlier release refuses the parameter, and has no such parts.
-
-    def _start_scan(self, path: str) -> tuple[int, Iterator[tuple[str, bytes]]]:
-        failure: VaultError | None = None
-        for _ in range(len(self._nodes)):
-            node = self._nodes[0]
-            try:
-                lines = self._lines(node, path)
-                return int(next(lines)["revision"]), self._rows(node.address, lines)
-            except Unavailable as error:
-                failure = error
-                self._next_node()
-        raise Unavailable(f"could not read the keys from any node: {failure}")
 
     @staticmethod
     def _lines(node: NodeHttpClient, path: str) -> Iterator[dict[str, Any]]:
@@ -179,8 +143,8 @@ class TransferStore:
                     f"{address} failed before sending all the requested keys (error code: {row.get('error', 'none')})"
                 )
 
-    def _request(self, method: str, path: str, body: bytes = b"", headers: Headers = ()) -> dict[str, Any]:
-        node = self._nodes[0]
+    def _request(self, method: str, path: str, body: bytes, headers: Headers, address: Address) -> dict[str, Any]:
+        node = self._nodes[address]
         response = node.request(method, path, body, headers)
         document = response.document()
         if document is None:
@@ -193,24 +157,24 @@ class TransferStore:
 
     def _get(self, path: str, headers: Headers = ()) -> Response:
         """Return the response of the first node that answers. Raises its error, unless that is a missing key."""
-        return self._with_retries(lambda: self._get_once(path, headers), Busy)
 
-    def _get_once(self, path: str, headers: Headers) -> Response:
-        for untried in reversed(range(len(self._nodes))):
-            try:
-                response = self._nodes[0].request("GET", path, b"", headers)
-                if response.status == 200 or (response.status == 404 and _REVISION in response.headers):
-                    break
-                raise response.error()
-            except (Unavailable, Unknown):
-                if not untried:
-                    raise
-                self._next_node()
-        return response
+        def send(address: Address) -> Response:
+            response = self._nodes[address].request("GET", path, b"", headers)
+            if response.status == 200 or (response.status == 404 and _REVISION in response.headers):
+                return response
+            raise response.error()
 
-    def _next_node(self) -> None:
-        self.close()
-        self._nodes.rotate(-1)
+        return self._failover.call(send, _is_temporary)
+
+
+def _is_temporary(error: VaultError) -> bool:
+    return error.retry_after_s is not None
+
+
+def _write_error(failures: Sequence[VaultError]) -> VaultError:
+    """The outcome of a write is unknown if that of any attempt is."""
+    error = best_error(failures)
+    return Unknown(str(error)) if any(isinstance(one, Unknown) for one in failures) else error
 
 
 def _request_of(group: Sequence[ImportRecord]) -> tuple[str, bytes]:

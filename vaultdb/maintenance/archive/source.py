@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable, Sequence
+from functools import partial
 from http.client import HTTPResponse
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import msgpack
 
+from vaultdb.client._failover import Address, Failover, summary
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.client.node_http import NodeHttpClient, Response
 from vaultdb.cluster.discovery import member_addresses
@@ -21,8 +23,6 @@ from vaultdb.maintenance.archive.format import Position
 from vaultdb.net import hosts, known_members, tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.logs import logger
-
-Address = tuple[str, int]
 
 _TIMEOUTS_S = (1.0, 15.0)
 """The timeout for each node on the first and on the second pass over the nodes. The first is short, to skip a frozen
@@ -127,10 +127,9 @@ class ClusterSource:
         """Start a backup, if possible on the wanted member, or else on the node `node_id`. Only backups of one node
         have files in common.
         """
-        for candidate in dict.fromkeys((self._wanted_id, node_id)):
-            if candidate in self._members:
-                with contextlib.suppress(VaultError):
-                    return self._admin([self._members[candidate]], _TIMEOUTS_S[-1]).backup()
+        chosen = [self._members[one] for one in dict.fromkeys((self._wanted_id, node_id)) if one in self._members]
+        with contextlib.suppress(VaultError):
+            return Failover(chosen).call(lambda address: self._admin([address], _TIMEOUTS_S[-1]).backup())
         return self._admin(self._addresses(), _TIMEOUTS_S[-1]).backup()
 
     def state_hash(self) -> StateHash:
@@ -140,45 +139,43 @@ class ClusterSource:
         return StateHash(found["applied_index"], found["revision"], found["digest"], hosts.with_port(*address))
 
     def _fetch_members(self) -> Members:
+        def ask_remembered(address: Address) -> Members:
+            found = Members.from_json(self._admin([address], _REPORT_TIMEOUT_S).members())
+            if remembered[address] not in member_addresses(found):
+                raise Unavailable(f"{hosts.with_port(*address)} now belongs to another node")
+            return found
+
         try:
             return Members.from_json(self._admin(self._addresses(), _REPORT_TIMEOUT_S).members())
-        except Unavailable:
-            for member in self._remembered():
-                with contextlib.suppress(VaultError):
-                    admin = self._admin([(member.host, member.http_port)], _REPORT_TIMEOUT_S)
-                    found = Members.from_json(admin.members())
-                    if member in member_addresses(found):  # Another node may have taken over the address.
-                        return found
-            raise
+        except Unavailable as error:
+            remembered, first = self._remembered(), error
+        return Failover([*remembered]).call(ask_remembered, give_up=lambda _: first)
 
-    def _remembered(self) -> list[NodeAddress]:
+    def _remembered(self) -> dict[Address, NodeAddress]:
         """Return the members that are known only from an earlier run, or from a node on this machine."""
         members = known_members.load(self._config, self._config.scratch_path).members
-        return [member for member in members if (member.host, member.http_port) not in self._addresses()]
+        return {address: one for one in members if (address := (one.host, one.http_port)) not in self._addresses()}
 
     def _request(self, method: str, path: str) -> Response:
-        failures: dict[Address, VaultError] = {}
-        for timeout_s in _TIMEOUTS_S:
-            for address in self._addresses():
-                try:
-                    response = self._client(address, timeout_s).request(method, path)
-                    if response.status != 200:
-                        raise response.error()
-                except (Unauthorized, Forbidden):
-                    self._token = tokens.find(self._token_file)  # it may have been replaced
-                    raise
-                except NotFound:
-                    failures[address] = Unavailable(
-                        f"{hosts.with_port(*address)} runs a release that does not support archiving; upgrade that node"
-                    )
-                except VaultError as error:
-                    failures[address] = error
-                else:
-                    self._prefer(address)
-                    return response
-        if compacted := [error for error in failures.values() if isinstance(error, Compacted)]:
-            raise compacted[0]
-        raise Unavailable("no node is responding: " + "; ".join(dict.fromkeys(map(str, failures.values()))))
+        def try_all(timeout_s: float) -> Response:
+            send = partial(self._send, method, path, timeout_s)
+            return Failover(self._addresses()).call(send, _may_retry, give_up=_request_error)
+
+        with contextlib.suppress(Unavailable, Compacted):  # A slow node may still have the entries.
+            return try_all(_TIMEOUTS_S[0])
+        return try_all(_TIMEOUTS_S[1])
+
+    def _send(self, method: str, path: str, timeout_s: float, address: Address) -> Response:
+        client = self._client(address, timeout_s)
+        response = client.request(method, path)
+        if response.status == 200:
+            self._prefer(address)
+            return response
+        if isinstance(error := response.error(), NotFound):
+            raise Unavailable(f"{client.address} runs a release that does not support archiving; upgrade that node")
+        if not _may_retry(error):
+            self._token = tokens.find(self._token_file)  # it may have been replaced
+        raise error
 
     def _prefer(self, address: Address) -> None:
         is_diverted = self._wanted is not None and address != self._wanted_address()
@@ -203,3 +200,12 @@ class ClusterSource:
 
     def _admin(self, addresses: Sequence[Address], timeout_s: float) -> ClusterAdmin:
         return ClusterAdmin(addresses, timeout_s=timeout_s, trust=self._trust, token=self._token)
+
+
+def _may_retry(error: VaultError) -> bool:
+    return not isinstance(error, Unauthorized | Forbidden | ConfigInvalid)
+
+
+def _request_error(failures: Sequence[VaultError]) -> VaultError:
+    compacted = [error for error in failures if isinstance(error, Compacted)]
+    return compacted[0] if compacted else Unavailable(f"no node is responding: {summary(failures)}")
