@@ -16,6 +16,7 @@ from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import ChangeRefused, Forbidden, Unavailable
 from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.node_status import parse_status
 from vaultdb.runtime import clock
 
 NODES = tuple(
@@ -42,7 +43,7 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
             consensus = {"awaited_cluster_id": cluster.cluster_id}
         role = "waiting" if node.id in waiting else "leader" if node.id == 0 else "follower"
         answer = {"role": role, "leader": {"id": "node0"}, "leader_id": 0, "term": 3, "consensus": consensus}
-        nodes.append(ProbedNode(config.node(node.id), answer, None))
+        nodes.append(ProbedNode(config.node(node.id), parse_status(answer), None))
     return ClusterView(nodes)
 
 
@@ -125,7 +126,7 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
     """Planted bug: the node's initial notice that its peers are silent is treated as final."""
     cluster = FakeMembers(row(0, "node0", 100))
     leader, waiting, _ = seen(cluster, [1]).nodes
-    deaf = replace(waiting, answer={"role": "waiting", "consensus": {"notice": "silent: node0"}})
+    deaf = replace(waiting, status=parse_status({"role": "waiting", "consensus": {"notice": "silent: node0"}}))
     views = iter([ClusterView([leader, deaf]), ClusterView([leader, deaf])])
 
     def fetch_view(_config: Config) -> ClusterView:
@@ -152,7 +153,7 @@ def test_add_names_a_token_that_is_invalid_or_too_weak(tmp_path: Path, monkeypat
     monkeypatch.setattr(cluster, "change", forbid)
     with pytest.raises(Forbidden):
         add_node(config, "node1", cluster, print)
-    leader = replace(leader, answer=None, error=NoAnswer("it was revoked", status=401))
+    leader = replace(leader, status=None, error=NoAnswer("it was revoked", status=401))
     with pytest.raises(Unavailable, match=r"node0 denied access \(it was revoked"):
         add_node(config, "node1", cluster, print)
 

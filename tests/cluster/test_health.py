@@ -72,7 +72,7 @@ def others(*ids: int) -> list[NodeAddress]:
 
 def names(config: Config) -> dict[str, bool]:
     """Return the names of the discovered nodes, and whether each one responds."""
-    return {one.node.name: one.answer is not None for one in discovery.discover(config).nodes}
+    return {one.node.name: one.status is not None for one in discovery.discover(config).nodes}
 
 
 def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
@@ -132,7 +132,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
     wrong = replace(config.nodes[0], id=7, name="other")
     start(wrong, membership([wrong]))
     seen = discovery.discover(config).nodes[0]
-    assert (seen.answer, str(seen.error)) == (None, "its address is in use by other of the cluster 'local'")
+    assert (seen.status, str(seen.error)) == (None, "its address is in use by other of the cluster 'local'")
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from vaultdb.cluster import defaults, discovery, tables, view
 from vaultdb.config import with_nodes
 from vaultdb.errors import ExitCode
 from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.node_status import parse_status
 from vaultdb.net import known_members
 from vaultdb.supervisor import status
 
@@ -37,9 +38,9 @@ def test_an_old_failure_counts_only_for_a_node_that_is_down(
     node.runtime_dir.mkdir(parents=True)
     status.write(node.supervisor_status_path, {"state": "failed", "exit_code": ExitCode.CORRUPT_DATA})
 
-    def fetch(*_: object) -> dict[str, object]:
+    def fetch(*_: object) -> object:
         if state == "answers":
-            return answer(1)
+            return parse_status(answer(1))
         raise NoAnswer("there is no report", refused=state == "down", status=0 if state == "down" else 503)
 
     monkeypatch.setattr(view, "fetch", fetch)
@@ -49,7 +50,7 @@ def test_an_old_failure_counts_only_for_a_node_that_is_down(
 def test_the_table_tells_learners_from_voters_and_a_refusal_from_an_outage(directory: Path) -> None:
     config = defaults.load(data_dir=str(directory / "data"))
     members = member(0), member(1, role="learner"), member(2, role="learner"), member(3), member(4)
-    nodes = [view.ProbedNode(config.node(i), with_members(answer(i), *members), None) for i in range(2)]
+    nodes = [view.ProbedNode(config.node(i), parse_status(with_members(answer(i), *members)), None) for i in range(2)]
     nodes += [
         view.ProbedNode(config.node(i), None, None, error=NoAnswer("", status=code))
         for i, code in ((2, 0), (3, 401), (4, 503))

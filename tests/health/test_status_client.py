@@ -103,6 +103,7 @@ def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> N
     [
         ((500, b"{}"), "HTTP status 500"),
         ((503, b'{"detail": "this node is stopping"}'), "^this node is stopping$"),
+        ((401, b"<html>"), "belongs to a VaultDB node .HTTP status 401"),
         ((200, b"{"), "not a valid node status"),
         ((200, b"\xff\xfe"), "not a valid node status"),
         ((200, b"[" * 200_000), "not a valid node status"),

@@ -54,6 +54,7 @@ from vaultdb.errors import (
     VaultError,
     WrongIdentity,
 )
+from vaultdb.health.node_status import parse_status
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.rows import formats
@@ -1078,7 +1079,7 @@ def test_a_refused_token_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_local_backup_says_so_if_the_node_does_not_report_its_log(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaultdb.cluster.view.fetch", lambda *_: {"consensus": None})
+    monkeypatch.setattr("vaultdb.cluster.view.fetch", lambda *_: parse_status({"consensus": None}))
     monkeypatch.setattr("vaultdb.cli.admin.backup._receive", lambda *_: 40)
     done = command(config, "backup", "--local", "--node", "node1", str(tmp_path / "backup"))
     assert "may contain later writes. To include them, stop node1" in done.output

@@ -23,6 +23,7 @@ from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.process import first_membership
 from vaultdb.errors import AlreadyOwned, Busy, ChangeRefused, IoFailed, Unavailable, Unknown, VaultError
 from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.node_status import parse_status
 from vaultdb.maintenance import rebuild
 from vaultdb.maintenance.rebuild import Rebuild
 from vaultdb.raft.membership import NOBODY_YET
@@ -128,9 +129,9 @@ def test_the_steps_run_in_order(config: Config, cluster: Members) -> None:
 
 def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
     """The log can catch up before the api process listens. A script may send requests as soon as `rebuild` returns."""
-    refused = {"answer": None, "error": NoAnswer("connection refused", refused=True)}
-    starting = {"answer": {"role": "follower"}, "not_ready_reason": "storage is starting"}
-    results = [refused, starting, {"answer": {"role": "follower", "ready": True}}]
+    refused = {"status": None, "error": NoAnswer("connection refused", refused=True)}
+    starting = {"status": parse_status({"role": "follower"}), "not_ready_reason": "storage is starting"}
+    results = [refused, starting, {"status": parse_status({"role": "follower", "ready": True})}]
     monkeypatch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, supervisor={}, **results.pop(0)))
     monkeypatch.setattr(rebuild, "STALLED_MS", 60_000)
     run(config, cluster)
@@ -434,7 +435,7 @@ def test_a_node_that_runs_elsewhere_without_a_leader_is_not_removed(
     """Planted bug: only the leader is asked whether the node is running."""
     monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
     with contextlib.closing(FakeNode(config.nodes[2], membership(config.nodes))) as node:
-        node.problem = status, {"detail": "there is no leader"}
+        node.problem = status, {"node": "node2", "detail": "there is no leader"}
         with pytest.raises(Unavailable, match="on another machine"):
             run(config, cluster)
     assert cluster.admin_requests == []

@@ -36,6 +36,7 @@ from vaultdb.config import Config, NodeAddress, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.peers.roster import parse
 from vaultdb.errors import Unavailable, WrongIdentity
+from vaultdb.health.node_status import parse_status
 from vaultdb.kv.commands import put
 from vaultdb.kv.machine import StateMachine
 from vaultdb.maintenance.archive import lineage
@@ -593,7 +594,7 @@ def test_a_running_node_is_asked_for_its_local_state(
         return Answer(tar)
 
     monkeypatch.setattr(ClusterAdmin, "_begin_backup", begin)
-    monkeypatch.setattr(view, "fetch", lambda *_: {"consensus": {"last_term": 2, "last_index": 64}})
+    monkeypatch.setattr(view, "fetch", lambda *_: parse_status({"consensus": {"last_term": 2, "last_index": 64}}))
     lock = DataLock.acquire(source / "lock")
     try:
         done = back_up(config, str(tmp_path / "b"))

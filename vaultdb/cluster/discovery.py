@@ -168,7 +168,7 @@ def _verify_identity(observed: ProbedNode) -> ProbedNode:
     if status is None or (cluster == node.config.cluster.name and status.id in (None, node.id)):
         return observed
     error = NoAnswer(f"its address is in use by {status.node} of the cluster {cluster!r}")
-    return replace(observed, answer=None, error=error)
+    return replace(observed, status=None, error=error)
 
 
 def _newest_membership(observed: Sequence[ProbedNode]) -> Members | None:

@@ -5,33 +5,34 @@ There are two sources: a node's /status over HTTP and, for a node on this machin
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
-from vaultdb import limits
-from vaultdb.client.node_http import BadResponse, NodeHttpClient
 from vaultdb.config import Config, NodeConfig
-from vaultdb.errors import ConfigInvalid, ExitCode, Unavailable, Unknown
+from vaultdb.errors import ConfigInvalid, ExitCode
 from vaultdb.health.no_answer import NoAnswer
-from vaultdb.health.node_status import LEARNER, NodeStatus, parse_process, parse_service, parse_status
+from vaultdb.health.node_status import LEARNER, NodeStatus, parse_process, parse_service
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer, clock_ahead_ms
+from vaultdb.health.status_client import StatusClient
 from vaultdb.health.status_model import Member, Members
 from vaultdb.net import tls, tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
 
+T = TypeVar("T")
+
 HTTP_TIMEOUT_S = 1.0
 """The timeout when nodes are probed one after another. It is short, so that a hung node delays the others little."""
 PARALLEL_TIMEOUT_S = 3.0
 """The timeout when nodes are probed in parallel. A node whose processes hang needs a second to report that."""
-_NOT_A_NODE = "the server at this address is not a VaultDB node"
 
 
 @dataclass(frozen=True)
@@ -39,8 +40,8 @@ class ProbedNode:
     """The raw results of probing one node. `observation` combines them into a description of the node."""
 
     node: NodeConfig
-    answer: dict[str, Any] | None
-    """The node's unparsed /status, or None if it gave none."""
+    status: NodeStatus | None
+    """The node's /status, or None if it gave none."""
     supervisor: dict[str, Any] | None
     """The content of the supervisor's status file, or None if no supervisor of this node runs on this machine."""
     failure: str | None = None
@@ -56,16 +57,6 @@ class ProbedNode:
     not_ready_reason: str | None = None
     """The node's own explanation of why it is not ready, from /status or /health/ready."""
     clock_ahead_ms: int = 0
-
-    @cached_property
-    def status(self) -> NodeStatus | None:
-        """The node's parsed /status, or None if it gave none. If `not_ready_reason` is set, it overrides the readiness
-        that the status reports.
-        """
-        if self.answer is None:
-            return None
-        readiness = {"ready": False, "not_ready_reason": self.not_ready_reason}
-        return parse_status(self.answer if self.not_ready_reason is None else self.answer | readiness)
 
     @cached_property
     def observation(self) -> NodeObservation:
@@ -235,17 +226,20 @@ def probe_in_parallel(nodes: Sequence[NodeConfig]) -> list[ProbedNode]:
 
     def probe(node: NodeConfig) -> ProbedNode:
         probed = probe_node(node, PARALLEL_TIMEOUT_S)
-        if probed.answer is None:
+        if probed.status is None:
             return probed
         reason = None
         try:
-            fetch(node, "/health/ready", PARALLEL_TIMEOUT_S)
+            _ask(node, PARALLEL_TIMEOUT_S, lambda client: client.get_json("/health/ready"))
         except NoAnswer as error:
             reason = str(error)
-        if reason != probed.not_ready_reason:  # the readiness has just changed, so the status is out of date
-            again = probe_node(node, PARALLEL_TIMEOUT_S)
-            probed = probed if again.answer is None else again
-        return replace(probed, not_ready_reason=reason)
+        if reason == probed.not_ready_reason:
+            return probed
+        again = probe_node(node, PARALLEL_TIMEOUT_S)  # the readiness has just changed, so the status is out of date
+        document = (again.status or probed.status).document
+        if reason is not None:
+            document = document.model_copy(update={"ready": False, "not_ready_reason": reason})
+        return replace(again if again.status else probed, status=NodeStatus(document), not_ready_reason=reason)
 
     if not nodes:
         return []
@@ -263,16 +257,13 @@ def read_cluster_files(config: Config) -> ClusterView:
 def probe_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> ProbedNode:
     """Read the node's status file and request its /status. Errors are recorded in the result."""
     probed = read_node_files(node)
+    sent_ms = wall_ms()
     try:
-        sent_ms = wall_ms()
-        answer = fetch(node, "/status", timeout_s)
-        received_ms = wall_ms()
-        ahead_ms = clock_ahead_ms(parse_status(answer).time_ms, sent_ms, received_ms)
-    except ValueError:
-        return replace(probed, error=NoAnswer(_NOT_A_NODE))
+        found = fetch(node, timeout_s)
     except NoAnswer as error:
         return replace(probed, error=error, processes=probed.processes or error.processes)
-    return replace(probed, answer=answer, clock_ahead_ms=ahead_ms, not_ready_reason=answer.get("not_ready_reason"))
+    ahead_ms = clock_ahead_ms(found.time_ms, sent_ms, wall_ms())
+    return replace(probed, status=found, clock_ahead_ms=ahead_ms, not_ready_reason=found.document.not_ready_reason)
 
 
 def read_node_files(node: NodeConfig) -> ProbedNode:
@@ -319,42 +310,21 @@ def record_failure(node: NodeConfig, reason: str) -> None:
     status.write(node.supervisor_status_path, {"node": node.name, "id": node.id, "state": "failed", "reason": reason})
 
 
-def fetch(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
-    """GET `path` from a node, and return the JSON object in the response. Raises NoAnswer unless the status is 200."""
-    trust = tls.trust_of(node.config.security)
-    client = NodeHttpClient(node.me.host, node.me.http_port, timeout_s=timeout_s, trust=trust, token=_token_of(node))
+def fetch(node: NodeConfig, timeout_s: float) -> NodeStatus:
+    """Return the node's /status. Raises NoAnswer."""
+    return _ask(node, timeout_s, StatusClient.fetch)
+
+
+def _ask(node: NodeConfig, timeout_s: float, request: Callable[[StatusClient], Awaitable[T]]) -> T:
+    """Run a request of StatusClient with this command's token. Raises NoAnswer, also if the token file is unusable."""
     try:
-        response = client.request("GET", path, headers=[("Connection", "close")], bytes_max=limits.MIB)
-    except (Unavailable, Unknown) as error:
-        raise _no_answer(error, timeout_s) from error
-    finally:
-        client.close()
-    if response.is_from_extension and response.status != 200:
-        raise NoAnswer(str(response.error()), status=response.status, is_from_extension=True)
-    document = response.document()
-    if document is None:
-        raise NoAnswer(_NOT_A_NODE)
-    if response.status != 200:
-        raise NoAnswer(str(response.error()), status=response.status, problem=document)
-    return document
-
-
-def _no_answer(error: Unavailable | Unknown, timeout_s: float) -> NoAnswer:
-    cause = error.__cause__
-    if isinstance(error, BadResponse):
-        return NoAnswer(_NOT_A_NODE)
-    if isinstance(cause, TimeoutError):
-        return NoAnswer(f"no answer within {timeout_s:g} s")
-    if not isinstance(cause, OSError):
-        return NoAnswer("remote end closed connection without response")
-    reason = tls.reason(cause).lower().replace("tls", "TLS")
-    refused = isinstance(cause, ConnectionRefusedError)
-    return NoAnswer(reason, refused=refused, certificate_error=tls.verification_error(cause))
-
-
-def _token_of(node: NodeConfig) -> str:
-    """Return this command's token, or "" if there is none. Raises NoAnswer if the token file is unusable."""
-    try:
-        return tokens.find(node.config.security.token_file)
+        token = tokens.find(node.config.security.token_file)
     except ConfigInvalid as error:
         raise NoAnswer(str(error)) from error
+    client = StatusClient(node.me, int(timeout_s * 1000), tls.trust_of(node.config.security), token=token)
+
+    async def send() -> T:
+        with contextlib.closing(client):
+            return await request(client)
+
+    return asyncio.run(send())

@@ -1,6 +1,4 @@
-"""Defines the error for a node that gave no status. Both the commands' blocking probes and the asynchronous client
-raise it.
-"""
+"""Defines the error for a node that gave no status."""
 
 from __future__ import annotations
 

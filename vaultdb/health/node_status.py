@@ -84,6 +84,7 @@ class NodeStatus:
         self.peers, self.foreign, self.address_faults = consensus.peers, consensus.foreign, consensus.address_faults
         self.disk_free_bytes, self.disk_full, self.sync = consensus.disk_free_bytes, consensus.disk_full, consensus.sync
         self.last_index, self.stable_index = consensus.last_index, consensus.stable_index
+        self.last_term = consensus.last_term if "last_term" in consensus.model_fields_set else None
         self.log_bytes, self.transfers, self.archive = consensus.log_bytes, consensus.transfers, consensus.archive
         self.holds_lease = None if consensus.read_lease is None else consensus.read_lease.held
         self.lease_waits_total = _count(consensus.counters.get("lease_waits_total"))

@@ -1,4 +1,4 @@
-"""Polls one node with asyncio, over a persistent connection. The monitor and `GET /cluster/health` use it.
+"""Polls one node with asyncio, over a persistent connection, for the commands, the monitor and `GET /cluster/health`.
 
 Every network, HTTP and JSON error becomes a `NoAnswer`, with a message that can be shown in a finding.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from functools import partial
 from typing import Any
 
 from vaultdb.client.http import AsyncNodeHttpClient
@@ -25,7 +26,7 @@ _LOCAL_PAUSE_MS = 100
 """The most by which a request's timeout may fire late. A longer delay means that this process itself was paused, so the
 request is repeated.
 """
-_NOT_A_STATUS = "the response is not a valid node status"
+_NOT_A_STATUS = "the response is not a valid node status; check that the address belongs to a VaultDB node"
 
 
 class StatusClient:
@@ -47,14 +48,6 @@ class StatusClient:
 
     async def observe(self) -> NodeObservation:
         """Return the node's status, or the reason why there is none. Never raises."""
-        started_ns = monotonic_ns()
-        observation = await self._observe_once()
-        elapsed_ms = (monotonic_ns() - started_ns) / NS_PER_MS
-        if observation.status is None and elapsed_ms > self._timeout_ms + _LOCAL_PAUSE_MS:
-            return await self._observe_once()  # this process got no CPU time, which says nothing about the node
-        return observation
-
-    async def _observe_once(self) -> NodeObservation:
         sent_ms = wall_ms()
         try:
             status = await self.fetch()
@@ -81,17 +74,23 @@ class StatusClient:
 
     async def get_json(self, path: str, *, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any]:
         """Return the JSON object at `path`. Raises NoAnswer."""
-        response = await self.request("GET", path, headers=[("Accept", "application/json")], bytes_max=bytes_max)
+        get = partial(self.request, "GET", path, headers=[("Accept", "application/json")], bytes_max=bytes_max)
+        started_ns = monotonic_ns()
+        try:
+            response = await get()
+        except NoAnswer:
+            if (monotonic_ns() - started_ns) / NS_PER_MS <= self._timeout_ms + _LOCAL_PAUSE_MS:
+                raise
+            response = await get()  # this process got no CPU time, which says nothing about the node
         if response.is_from_extension and response.status != 200:
             raise NoAnswer(str(response.error())[:TEXT_CHARACTERS_MAX], status=response.status, is_from_extension=True)
-        document = response.document()
+        if (document := response.document()) is None:
+            self.close()
+            raise NoAnswer(f"{_NOT_A_STATUS} (HTTP status {response.status})")
         if response.status != 200:
             detail = str(response.error())[:TEXT_CHARACTERS_MAX]
-            reason = detail if document and document.get("detail") else f"the node returned {detail}"
+            reason = detail if document.get("detail") else f"the node returned {detail}"
             raise NoAnswer(reason, status=response.status, problem=document)
-        if document is None:
-            self.close()
-            raise NoAnswer(_NOT_A_STATUS)
         return document
 
     async def request(
@@ -123,5 +122,7 @@ class StatusClient:
         if isinstance(cause, OSError):
             reason = "connection refused" if cause.errno == errno.ECONNREFUSED else tls.reason(cause).lower()
             refused = cause.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE)
-            return NoAnswer(reason, refused=refused, certificate_error=tls.verification_error(cause))
+            return NoAnswer(
+                reason.replace("tls", "TLS"), refused=refused, certificate_error=tls.verification_error(cause)
+            )
         return NoAnswer(str(error) if isinstance(error, BadResponse) else f"the response is not valid HTTP: {error}")

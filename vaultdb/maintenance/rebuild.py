@@ -473,7 +473,7 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
 def _responds(node: NodeConfig) -> bool:
     """Return whether the node answers a request for its status, even with an error."""
     try:
-        view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S)
+        view.fetch(node, view.PARALLEL_TIMEOUT_S)
     except NoAnswer as error:
         return error.status != 0
     return True

@@ -38,7 +38,7 @@ def compare(config: Config, source: Path, mine: LogEnd, copies: Sequence[Path], 
     given = [Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in copies]
     probed = list(_probe_members(config, mine, ignored))
     running = [found for one in probed if (found := _running_survivor(one, mine)) is not None]
-    _check_silent([one for one in probed if one.answer is None and not one.is_waiting_to_join])
+    _check_silent([one for one in probed if one.status is None and not one.is_waiting_to_join])
     others = [*here, *given, *running]
     _check_one_cluster(mine, others)
     # With another --data, the directories next to `source` may be copies, so they do not count towards a majority.
@@ -81,25 +81,25 @@ def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> It
 
 def _is_unrelated(probed: ProbedNode, mine: LogEnd) -> bool:
     """Return whether the answer came from a cluster with another name, or from a local cluster on other data."""
-    if probed.answer is None:
+    if probed.status is None:
         return False
     is_local = probed.supervisor is None and not discovery.may_run_elsewhere(probed.node.config)
     is_other = probed.cluster_id not in (None, mine.cluster_id)
-    return probed.answer.get("cluster", mine.cluster) != mine.cluster or (is_local and is_other)
+    return probed.status.cluster not in (None, mine.cluster) or (is_local and is_other)
 
 
 def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
     """Return the end of the log that a node reports, or None if it gave no status or has no data. Raises Unavailable if
     its cluster works, or if its status is incomplete.
     """
-    if probed.answer is None:
+    name, status = probed.node.name, probed.status
+    if status is None:
         return None
-    name, consensus = probed.node.name, probed.answer.get("consensus")
-    if not consensus:
+    if not status.consensus_serves:
         raise _cannot_compare(probed, "its consensus process is not responding")
     if probed.cluster_id is None:
         return None
-    if probed.serves or probed.answer.get("leader_id") is not None:
+    if probed.serves or status.leader_id is not None:
         if probed.cluster_id == mine.cluster_id:
             raise Unavailable(
                 f"{name} reports that the cluster still has a leader, so recovery is not needed. To repair a damaged"
@@ -110,11 +110,11 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
             " If the new cluster has the data that you need, move this node's data directory aside, and add the node"
             " as a new member. Otherwise, stop all nodes of the new cluster and try again"
         )
-    if "last_term" not in consensus:
+    if status.last_term is None or status.stable_index is None:
         raise _cannot_compare(probed, "its release is too old to report where its log ends", retry="Upgrade it")
-    position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
-    node = probed.answer.get("id", probed.node.id)
-    return Survivor(f"{name} (running)", replace(mine, node=node, cluster_id=probed.cluster_id, **position))
+    node = probed.node.id if status.id is None else status.id
+    end = replace(mine, node=node, cluster_id=probed.cluster_id, term=status.last_term, index=status.stable_index)
+    return Survivor(f"{name} (running)", end)
 
 
 def _check_silent(silent: Sequence[ProbedNode]) -> None:

@@ -26,6 +26,7 @@ from vaultdb.cli import Setting, cli, output
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cluster import logfiles, tables, view
 from vaultdb.errors import ExitCode
+from vaultdb.health.node_status import parse_status
 from vaultdb.supervisor import ownership
 
 Run = Callable[..., Result]
@@ -87,7 +88,7 @@ def view_of(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving: i
     nodes = []
     for i in range(3):
         answer = {"role": "leader" if i == 0 else "follower", "leader": {"id": "node0"}, "term": 3, **node_status}
-        nodes.append(view.ProbedNode(loaded.node(i), answer if i in serving else None, None))
+        nodes.append(view.ProbedNode(loaded.node(i), parse_status(answer) if i in serving else None, None))
     return view.ClusterView(nodes)
 
 
@@ -118,10 +119,12 @@ def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
     answer = {"role": "follower", "term": 4, "leader_id": 5, "leader": {"id": "extra"}}
     peers = [{"id": i, "connected": i != 1} for i in (0, 1, 2, 5)]
     answer["consensus"] = {"membership": {"members": rows}, "peers": peers}
-    seen = view.ClusterView([view.ProbedNode(loaded.node(i), answer, None) for i in range(3)])
+    seen = view.ClusterView([view.ProbedNode(loaded.node(i), parse_status(answer), None) for i in range(3)])
     assert (seen.leader_name, seen.serves, seen.all_serve_except()) == ("extra", True, True)
     dead = answer | {"leader_id": 1, "leader": {"id": "node1"}}
-    seen = view.ClusterView([view.ProbedNode(loaded.node(i), dead if i != 1 else None, None) for i in range(3)])
+    seen = view.ClusterView(
+        [view.ProbedNode(loaded.node(i), parse_status(dead) if i != 1 else None, None) for i in range(3)]
+    )
     assert (seen.leader_name, seen.serves) == (None, False)
 
 
@@ -129,7 +132,7 @@ def test_a_leader_is_recognized_before_it_reports_itself_as_leader(cluster: Laun
     """Planted bug: `start` crashes with a traceback, because no node yet names the leader in its status."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "leader", "term": 2, "consensus": {"membership": {"members": [row(0, "node0", 1)]}}}
-    seen = view.ClusterView([view.ProbedNode(loaded.node(0), answer, None)])
+    seen = view.ClusterView([view.ProbedNode(loaded.node(0), parse_status(answer), None)])
     assert (seen.leader_name, [member.name for member in seen.members]) == ("node0", ["node0"])
 
 
@@ -137,9 +140,11 @@ def test_voters_are_reported_missing_only_when_no_node_is_still_starting(cluster
     """Planted bug: `start` gives up after three seconds on a node that is still reading a long log."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     membership = {"index": 1, "members": [row(i, f"node{i}", 1) for i in range(3)]}
-    first = view.ProbedNode(loaded.node(0), {"role": "follower", "consensus": {"membership": membership}}, None)
+    first = view.ProbedNode(
+        loaded.node(0), parse_status({"role": "follower", "consensus": {"membership": membership}}), None
+    )
     for answer in (None, {"role": "starting", "consensus": None}):
-        second = view.ProbedNode(loaded.node(1), answer, {"state": "running"})
+        second = view.ProbedNode(loaded.node(1), answer and parse_status(answer), {"state": "running"})
         assert not view.ClusterView([first, second]).lacks_quorum
     assert view.ClusterView([first, view.ProbedNode(loaded.node(1), None, None)]).lacks_quorum
 
@@ -166,13 +171,13 @@ def test_status_shows_how_much_of_a_snapshot_a_node_has(cluster: LaunchedCluster
     loaded = config.load(cluster.directory / "config.toml", environment={})
     transfer = {"role": "receiving", "peer": 0, "index": 9, "bytes_done": 432, "bytes_total": 1000, "since_ms": 1}
     answer = {"role": "follower", "leader_id": 0, "consensus": {"transfers": [transfer]}}
-    seen = view.ProbedNode(loaded.node(1), answer, None)
+    seen = view.ProbedNode(loaded.node(1), parse_status(answer), None)
     console = Console(file=io.StringIO(), width=100)
     console.print(tables.nodes(view.ClusterView([seen])))
     assert "receiving a snapshot 43 %" in console.file.getvalue()  # type: ignore[attr-defined]
     assert seen.serves
     sending = {"role": "follower", "consensus": {"transfers": [transfer | {"role": "sending"}]}}
-    assert view.ProbedNode(loaded.node(1), sending, None).activity == "follower"
+    assert view.ProbedNode(loaded.node(1), parse_status(sending), None).activity == "follower"
 
 
 def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: LaunchedCluster) -> None:
@@ -181,7 +186,11 @@ def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: Launched
     answer = {"role": "pre-candidate", "term": 12, "commit_index": 1234567, "applied_index": 7}
     console = Console(width=80, file=io.StringIO())
     console.print(
-        tables.nodes(view.ClusterView([view.ProbedNode(loaded.node(0), answer, None, not_ready_reason="no quorum")]))
+        tables.nodes(
+            view.ClusterView(
+                [view.ProbedNode(loaded.node(0), parse_status(answer), None, not_ready_reason="no quorum")]
+            )
+        )
     )
     output = console.file.getvalue()  # type: ignore[attr-defined]
     for whole in (loaded.url_of(loaded.nodes[0]), "pre-candidate", "ready", "1234567"):

@@ -16,7 +16,8 @@ from prometheus_client.registry import Collector
 from vaultdb.api.model.levels import LEVELS
 from vaultdb.api.model.results import Fields
 from vaultdb.health.evaluation import evaluate_node
-from vaultdb.health.node_status import parse_status
+from vaultdb.health.node_status import NodeStatus, parse_status
+from vaultdb.health.status_model import Histogram
 from vaultdb.runtime.histograms import BOUNDS_US
 
 CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
@@ -33,7 +34,7 @@ class MetricField(NamedTuple):
 
     name: str
     path: str
-    """The path of the field in the status page."""
+    """The path of the field in the model `Status`."""
     description: str
     scale: float = 1
     """The factor from the field's unit to the base unit."""
@@ -103,7 +104,7 @@ METRIC_FIELDS = (
     MetricField("vaultdb_starts_last_hour", "starts.last_hour", "How often this node was started in the last hour."),
     MetricField("vaultdb_certificate_end_seconds", "api.machine.certificate.ends_ms",
         "When this node's TLS certificate expires, in Unix time.", _MS),
-    MetricField("vaultdb_backup_time_seconds", "api.machine.backup.created_ms",
+    MetricField("vaultdb_backup_time_seconds", "api.machine.backups.created_ms",
         "When the newest verified backup was made, in Unix time; 0 if there is none.", _MS),
     MetricField("vaultdb_archive_lag_seconds", "consensus.archive.lag_ms",
         "The age of the latest point in time that can be restored from the archive.", _MS),
@@ -153,7 +154,7 @@ HISTOGRAMS = {
 
 def exposition(status: Fields) -> Iterator[bytes]:
     """Yield the body of GET /metrics, one metric at a time. Any field of `status` may be missing."""
-    return (generate_latest(_OneMetric(metric)) for metric in _metrics(status))
+    return (generate_latest(_OneMetric(metric)) for metric in _metrics(parse_status({"node": None} | status)))
 
 
 class _OneMetric(Collector):
@@ -164,7 +165,7 @@ class _OneMetric(Collector):
         return (self._metric,)
 
 
-def _metrics(status: Fields) -> Iterator[Metric]:
+def _metrics(status: NodeStatus) -> Iterator[Metric]:
     yield _metric("vaultdb_node_info", "Always 1. The labels identify the node and its release.", [_identity(status)])
     for field in METRIC_FIELDS:
         value = _field(status, field.path)
@@ -189,99 +190,94 @@ def _metric(name: str, description: str, samples: _Samples) -> Metric:
     return metric
 
 
-def _field(status: Fields, path: str) -> Any:
-    """The value of a field, or None if the field or one that contains it is missing."""
-    found: Any = status
+def _field(status: NodeStatus, path: str) -> Any:
+    """The value of a field, or None if the node has not reported it. The model's defaults are not measurements."""
+    found: Any = status.document
     for name in path.split("."):
-        found = None if found is None else found.get(name)
+        if isinstance(found, dict):
+            found = found.get(name)
+        elif found is not None:
+            found = getattr(found, name) if name in found.model_fields_set else None
     return found
 
 
-def _identity(status: Fields) -> tuple[dict[str, str], float]:
-    return {name: str(status.get(name, "")) for name in ("cluster", "node", "version")}, 1
+def _identity(status: NodeStatus) -> tuple[dict[str, str], float]:
+    return {"cluster": status.cluster or "", "node": status.node or "", "version": status.version or ""}, 1
 
 
-def _findings(status: Fields) -> Iterator[Metric]:
-    findings = (
-        evaluate_node(parse_status(status), _field(status, "api.time_ms") or 0) if status.get("consensus") else []
-    )
+def _findings(status: NodeStatus) -> Iterator[Metric]:
+    findings = evaluate_node(status, status.time_ms or 0) if status.consensus_serves else []
     yield _metric(
         "vaultdb_finding",
         "1 for each health problem that this node detects locally; see docs/operating/health.md.",
         [({"code": one.code, "severity": one.severity, "member": one.node, "part": one.part}, 1) for one in findings],
     )
-    names = {row["id"]: row["name"] or str(row["id"]) for row in _field(status, "consensus.membership.members") or ()}
-    links = [
-        ({"member": names.get(peer["id"], str(peer["id"]))}, peer)
-        for peer in _field(status, "consensus.peers") or ()
-        if peer.get("round_trip_ms") is not None
-    ]
+    names = {one.id: one.name for one in status.members.members}
+    links = [({"member": names.get(peer.id) or str(peer.id)}, peer) for peer in status.peers]
     yield _metric(
         "vaultdb_link_round_trip_seconds",
         "The network round-trip time to each member.",
-        [(labels, link["round_trip_ms"] * _MS) for labels, link in links],
+        [(labels, link.round_trip_ms * _MS) for labels, link in links if link.round_trip_ms is not None],
     )
     yield _metric(
         "vaultdb_link_lost_ratio",
         "The fraction of recent packets to each member that were lost.",
-        [(labels, link["lost_percent"] / 100) for labels, link in links],
+        [(labels, link.lost_percent / 100) for labels, link in links if link.lost_percent is not None],
     )
 
 
-def _cluster(status: Fields) -> Iterator[Metric]:
+def _cluster(status: NodeStatus) -> Iterator[Metric]:
     """Yield the metrics about the leader and the members, as this node sees them."""
-    role = status.get("role")
+    role = status.role
     if role is None:
         return
     yield _metric(
         "vaultdb_role", "1 for this node's current Raft role, else 0.", [({"role": r}, r == role) for r in _ROLES]
     )
-    has_leader = status.get("leader_id") is not None
+    has_leader = status.leader_id is not None
     yield _metric("vaultdb_has_leader", "1 while this node knows a leader, else 0.", [({}, has_leader)])
-    rows = [
-        ({"member": row["name"] or str(row["id"]), "role": row["role"]}, row)
-        for row in _field(status, "consensus.membership.members") or ()
-    ]
+    rows = [({"member": row.name or str(row.id), "role": row.role}, row) for row in status.members.members]
     yield _metric(
         "vaultdb_member_connected",
         "1 for each member that this node is connected to, and for itself; 0 for the others.",
-        [(labels, row["connected"]) for labels, row in rows],
+        [(labels, row.connected) for labels, row in rows],
     )
-    last_index = _field(status, "consensus.last_index")
+    last_index = status.last_index or 0
     yield _metric(
         "vaultdb_member_lag_entries",
         "Log entries that each member has not acknowledged yet. Only the leader reports this.",
-        [(labels, last_index - row["match_index"]) for labels, row in rows if row["match_index"] is not None],
+        [(labels, last_index - row.match_index) for labels, row in rows if row.match_index is not None],
     )
 
 
-def _processes(status: Fields) -> Iterator[Metric]:
+def _processes(status: NodeStatus) -> Iterator[Metric]:
     yield _metric(
         "vaultdb_process_answers",
         "1 if the process reported its status in time. If 0, its metrics are missing from this scrape.",
-        [({"process": name}, status.get(name) is not None) for name in ("consensus", "storage")],
+        [({"process": name}, _field(status, name) is not None) for name in ("consensus", "storage")],
     )
-    rows = [({"process": row["name"]}, row) for row in status.get("processes") or ()]
+    rows = [({"process": row.name}, row) for row in status.processes]
     yield _metric(
         "vaultdb_process_restarts_total",
         "Times that the supervisor has restarted each process.",
-        [(labels, row["restarts"]) for labels, row in rows if "restarts" in row],
+        [(labels, row.restarts) for labels, row in rows if row.restarts is not None],
     )
     yield _metric(
         "vaultdb_process_start_time_seconds",
         "When a process was started, in Unix time.",
-        [(labels, row["create_time"]) for labels, row in rows if row.get("create_time") is not None],
+        [(labels, row.create_time) for labels, row in rows if row.create_time is not None],
     )
     yield _metric(
         "vaultdb_process_resident_memory_bytes",
         "The resident memory of each process, including shared memory.",
-        [(labels, row["rss_bytes"]) for labels, row in rows if "rss_bytes" in row],
+        [(labels, row.rss_bytes) for labels, row in rows if row.rss_bytes is not None],
     )
 
 
-def _requests(status: Fields) -> Iterator[Metric]:
-    redis = _field(status, "api.redis.requests_total") or {}
-    http = {name: count - redis.get(name, 0) for name, count in (_field(status, "api.requests_total") or {}).items()}
+def _requests(status: NodeStatus) -> Iterator[Metric]:
+    totals = (_field(status, f"{part}.requests_total") for part in ("api", "api.redis"))
+    both, redis = (one.to_json() if one else {} for one in totals)
+    http = {name: count - redis.get(name, 0) for name, count in both.items()}
     yield _metric(
         "vaultdb_requests_total",
         "Requests by protocol and outcome. `refused` counts those rejected before reaching a route or command.",
@@ -295,11 +291,12 @@ def _requests(status: Fields) -> Iterator[Metric]:
     yield _metric("vaultdb_http_requests_total", "HTTP requests by outcome.", samples)
     tokens = (_field(status, "api.tokens") or {}).items()
     for name, description in TOKEN_METRICS.items():
-        yield _metric(f"vaultdb_token_{name}", description, [({"token": token}, row[name]) for token, row in tokens])
+        samples = [({"token": token}, getattr(row, name)) for token, row in tokens]
+        yield _metric(f"vaultdb_token_{name}", description, samples)
 
 
-def _times(status: Fields) -> Iterator[Metric]:
-    times: Fields = {}
+def _times(status: NodeStatus) -> Iterator[Metric]:
+    times: dict[str, Histogram] = {}
     for process in _PROCESSES:
         times |= _field(status, f"{process}.times") or {}
     for name, description in HISTOGRAMS.items():
@@ -327,6 +324,6 @@ def _times(status: Fields) -> Iterator[Metric]:
     yield loops
 
 
-def _histogram(histogram: Fields) -> tuple[list[tuple[str, float]], float]:
+def _histogram(histogram: Histogram) -> tuple[list[tuple[str, float]], float]:
     """Return the cumulative buckets that Prometheus expects, and the sum in seconds."""
-    return list(zip(_BUCKETS, accumulate(histogram["counts"]), strict=True)), histogram["sum_ns"] * _NS
+    return list(zip(_BUCKETS, accumulate(histogram.counts), strict=True)), histogram.sum_ns * _NS

@@ -135,13 +135,13 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
 
 
 def _back_up_running_node(configuration: Config, target: _Target, node: NodeConfig) -> None:
-    consensus = view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S).get("consensus") or {}
+    status = view.fetch(node, view.PARALLEL_TIMEOUT_S)
     applied = _receive(configuration, target, _admin_of_one(configuration, node).backup_here)
     advice = f"stop {node.name} and run the command again."
-    if (index := consensus.get("last_index")) is None:
+    if (index := status.last_index) is None:
         log = f"The node did not report the end of its log, which may contain later writes. To include them, {advice}"
     else:
-        log = f"Its log ended at term {consensus.get('last_term', 'unknown')}, index {index}."
+        log = f"Its log ended at term {'unknown' if status.last_term is None else status.last_term}, index {index}."
         log += f" To include the remaining entries, {advice}" if index > applied else ""
     click.echo(
         f"The backup contains the writes that {node.name} had applied, up to index {applied}. {log} {_ELSEWHERE}"
