@@ -7,19 +7,26 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
 from click.testing import CliRunner
 
-from vaultdb.cli import Setting, cli, endpoint_cache
-from vaultdb.cli.endpoint_cache import ClusterEndpoints, DiscoveredNode
+from tests.health.builders import answer
+from vaultdb.cli import Setting, cli, connection
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.program import SECTIONS
+from vaultdb.cluster import discovery
+from vaultdb.cluster.view import ClusterView, ProbedNode
+from vaultdb.config import Config, NodeAddress
+from vaultdb.health.node_status import parse_status
+from vaultdb.net import known_members
 from vaultdb.runtime import clock
 from vaultdb.supervisor.identity import ProcessIdentity
 
-URL = "http://127.0.0.1:11000"
+NEAR, FAR = NodeAddress(0, "node0", "127.0.0.1", 1, 2, 3), NodeAddress(1, "node1", "far.invalid", 1, 2, 3)
+CONFIG = Config(nodes=(NEAR, FAR), data_dir="/data")
 OPTIONS = ClusterOptions("cluster.toml")
 
 
@@ -35,7 +42,7 @@ def test_the_command_list_matches_each_commands_own_help() -> None:
 
 def test_no_command_is_missing_from_the_list() -> None:
     """Planted bug: a module defines commands that are not listed, so they cannot be run."""
-    package = Path(endpoint_cache.__file__).parent
+    package = Path(connection.__file__).parent
     files = [path for path in package.rglob("*.py") if "\nCOMMANDS = " in path.read_text()]
     modules = [".".join(path.relative_to(package).with_suffix("").parts) for path in files]
     listed = {module for section in SECTIONS.values() for module, _ in section.values()}
@@ -60,53 +67,78 @@ def supervisor() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.fixture
-def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SimpleNamespace]:
+    """Two ready nodes, of which the first has `supervisor`. `probes` counts the discoveries. No request is sent."""
+    state = SimpleNamespace(config=CONFIG, supervisor=None, probes=0)
+
+    def discover(_config: Config) -> ClusterView:
+        state.probes += 1
+        supervisors = enumerate((state.supervisor, None))
+        return ClusterView([ProbedNode(CONFIG.node(i), parse_status(answer(i)), one) for i, one in supervisors])
+
+    monkeypatch.setattr(discovery, "discover", discover)
+    monkeypatch.setattr(ClusterOptions, "local_cluster", lambda _: state)
+    monkeypatch.setattr(connection, "_is_up", lambda _: True)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.chdir(tmp_path)
     Path("cluster.toml").write_text("")
     with click.Context(cli, obj=Setting()):
-        yield
+        yield state
 
 
-def endpoints_of(nodes: list[str]) -> ClusterEndpoints:
-    return ClusterEndpoints(nodes, cacert="ca.crt", cert=("a.crt", "a.key"), token_file="token")
+def is_cached(cluster: SimpleNamespace, options: ClusterOptions = OPTIONS) -> bool:
+    """Connect as a data command does, and return whether that needed no discovery."""
+    before = cluster.probes
+    cluster.nodes = connection._client_args(options, None, None)["nodes"]
+    return cluster.probes == before
 
 
-@pytest.mark.usefixtures("_elsewhere")
 def test_a_local_endpoint_is_cached_while_its_supervisor_runs(
-    supervisor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
+    cluster: SimpleNamespace, supervisor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: only the address is cached, so writes go to another cluster that later takes over the port."""
-    place = DiscoveredNode(URL, "127.0.0.1", ProcessIdentity.of(supervisor.pid))
-    assert endpoint_cache.load(OPTIONS, None) is None
-    endpoint_cache.save([place], endpoints_of([URL]), OPTIONS, None)
-    assert endpoint_cache.load(OPTIONS, None) == endpoints_of([URL])
-    assert endpoint_cache.load(ClusterOptions("cluster.toml", "elsewhere"), None) is None
+    cluster.supervisor = ProcessIdentity.of(supervisor.pid).record()
+    assert [is_cached(cluster), is_cached(cluster)] == [False, True]
+    assert cluster.nodes == ["http://127.0.0.1:1", "http://far.invalid:1"]
+    assert not is_cached(cluster, ClusterOptions("cluster.toml", "elsewhere"))
     with monkeypatch.context() as changed:
         changed.setenv("VAULTDB_DATA_DIR", "elsewhere")
-        assert endpoint_cache.load(OPTIONS, None) is None
+        assert not is_cached(cluster)
+    assert is_cached(cluster)
     supervisor.kill()
     os.waitid(os.P_PID, supervisor.pid, os.WEXITED | os.WNOWAIT)  # a zombie counts as not running
-    assert endpoint_cache.load(OPTIONS, None) is None
+    assert not is_cached(cluster)
 
 
-@pytest.mark.usefixtures("_elsewhere")
-def test_remote_endpoints_are_cached_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
-    near, far = DiscoveredNode(URL, "127.0.0.1", None), DiscoveredNode("http://vault0:11000", "vault0", None)
-    endpoint_cache.save([near, far], endpoints_of([near.url, far.url]), OPTIONS, None)
-    assert endpoint_cache.load(OPTIONS, None) == endpoints_of([far.url]), "who has the port here is not known"
+@pytest.mark.parametrize("moved_ms", [-1_000, 61_000])
+def test_remote_endpoints_are_cached_for_a_minute(cluster, monkeypatch: pytest.MonkeyPatch, moved_ms: int) -> None:
     now_ms = clock.wall_ms()
-    for moved_ms in (-1_000, 61_000):
-        monkeypatch.setattr(clock, "wall_ms", lambda moved_ms=moved_ms: now_ms + moved_ms)
-        assert endpoint_cache.load(OPTIONS, None) is None
-    monkeypatch.undo()
+    monkeypatch.setattr(clock, "wall_ms", lambda: now_ms)
+    assert [is_cached(cluster), is_cached(cluster)] == [False, True]
+    assert cluster.nodes == ["http://far.invalid:1"], "who has the port here is not known"
+    now_ms += moved_ms
+    assert not is_cached(cluster)
 
 
-@pytest.mark.usefixtures("_elsewhere")
-def test_a_changed_configuration_is_read_again() -> None:
-    endpoint_cache.save(
-        [DiscoveredNode("http://vault0:11000", "vault0", None)], endpoints_of(["http://vault0:11000"]), OPTIONS, None
-    )
-    assert endpoint_cache.load(OPTIONS, None) is not None
+def test_a_changed_configuration_is_read_again(cluster: SimpleNamespace) -> None:
+    assert [is_cached(cluster), is_cached(cluster)] == [False, True]
     Path("cluster.toml").write_text("# changed")
-    assert endpoint_cache.load(OPTIONS, None) is None
+    assert not is_cached(cluster)
+
+
+def test_the_endpoints_share_a_file_with_the_members_and_leave_them_alone(cluster, tmp_path: Path) -> None:
+    known_members.save(CONFIG, None, [FAR], "ab")
+    assert [is_cached(cluster), is_cached(cluster)] == [False, True]
+    known_members.forget_reached()
+    assert not is_cached(cluster)
+    assert known_members.load(CONFIG, None)[:2] == ((FAR,), "ab")
+    assert len(list((tmp_path / "cache/vaultdb").iterdir())) == 1
+
+
+@pytest.mark.parametrize("text", ["", "[1]", '{"reached": 1}', '{"reached": {"a": {}}}', '{"nodes": [], "time_ms": 1}'])
+def test_damaged_cache_files_and_those_of_earlier_releases_are_ignored(cluster, tmp_path: Path, text: str) -> None:
+    assert not is_cached(cluster)
+    [path] = (tmp_path / "cache/vaultdb").iterdir()
+    for one in (path, path.with_name("reached-0123456789abcdef.json")):
+        one.write_text(text)
+    assert [is_cached(cluster), is_cached(cluster)] == [False, True]

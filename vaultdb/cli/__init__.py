@@ -3,7 +3,7 @@ vaultdb.client, vaultdb.files, vaultdb.cluster or vaultdb.maintenance.
 
     program.py                           the table of all commands, which are imported on demand
     data/, admin/, transfer/             the commands: keys and values, operations, import and export
-    options.py, connection.py            how a command finds its cluster; endpoint_cache.py caches the result
+    options.py, connection.py            how a command finds its cluster
     admin_client.py                      the ClusterAdmin for a configuration
     console.py, output.py                errors, exit statuses and signals; printing of keys and values
     durations.py, moments.py, paths.py   types of arguments

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import hashlib
+import os
 import sys
-from collections.abc import Callable
-from typing import Any, NoReturn
+from collections.abc import Callable, Sequence
+from typing import Any, NoReturn, TypedDict
 from urllib.parse import urlsplit
 
 import click
 
-from vaultdb.cli import endpoint_cache
+from vaultdb import __version__
 from vaultdb.cli.durations import Duration
-from vaultdb.cli.endpoint_cache import ClusterEndpoints, DiscoveredNode
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.errors import PreconditionFailed, Unavailable, Undecided
-from vaultdb.net import hosts, tokens
+from vaultdb.net import hosts, known_members, tokens
+from vaultdb.runtime.disks import file_stamps
 from vaultdb.supervisor.identity import ProcessIdentity
 
 ClientArgs = dict[str, Any]
@@ -28,6 +31,14 @@ EXIT_UNDECIDED = 4
 """The exit status if a write may or may not have happened."""
 _CONNECT_TIMEOUT_S = 0.3
 """If no cached node accepts a connection within this time, the nodes are discovered again."""
+
+
+class _Endpoints(TypedDict):
+    nodes: dict[str, dict[str, Any] | None]
+    """Maps the URL of each node to the identity of its supervisor, if that runs on this machine."""
+    cacert: str | None
+    cert: Sequence[str] | None
+    token_file: str
 
 
 def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -55,10 +66,10 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         except PreconditionFailed as error:
             exit_with_error(str(error), EXIT_NO)
         except Undecided as error:
-            endpoint_cache.clear()
+            known_members.forget_reached()
             exit_with_error(str(error), EXIT_UNDECIDED)
         except Unavailable:
-            endpoint_cache.clear()
+            known_members.forget_reached()
             raise
 
     with_client_args = click.option(
@@ -99,15 +110,36 @@ def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None)
     """Return the client arguments for the nodes that are given explicitly, or else for the configured cluster."""
     if (client_args := explicit_client_args(options, nodes, cacert)) is not None:
         return client_args
-    endpoints = endpoint_cache.load(options, cacert)
-    if endpoints is None or not any(map(_is_up, endpoints.nodes)):
-        endpoints = _discover(options, cacert)
+    key = _cache_key(options, cacert)
+    found = _cached(key) or _discover(options, cacert, key)
     return {
-        "nodes": endpoints.nodes,
-        "cacert": endpoints.cacert,
-        "cert": endpoints.cert,
-        "token": tokens.find(endpoints.token_file),
+        "nodes": [*found["nodes"]],
+        "cacert": found["cacert"],
+        "cert": found["cert"] and tuple(found["cert"]),
+        "token": tokens.find(found["token_file"]),
     }
+
+
+def _cache_key(options: ClusterOptions, cacert: str | None) -> str:
+    """Return a hash of all inputs that decide which cluster is found."""
+    names = {name for name in os.environ if name.startswith("VAULTDB_")} - {tokens.VARIABLE}
+    variables = [(name, os.environ.get(name)) for name in (*sorted(names), "TMPDIR", "HOME", "XDG_DATA_HOME")]
+    file = options.file()
+    inputs = [__version__, os.getcwd(), variables, file, file and file_stamps(str(file)), options, cacert]
+    return hashlib.blake2b(ascii(inputs).encode(), digest_size=8).hexdigest()
+
+
+def _cached(key: str) -> _Endpoints | None:
+    """Return the cached endpoints if they are still usable. Once the supervisor of a local node has ended, the node may
+    have been recovered, or another cluster may have taken over its port.
+    """
+    with contextlib.suppress(KeyError, TypeError, ValueError, AttributeError):  # missing or damaged
+        found: _Endpoints = known_members.load_reached(key)
+        supervisors = [ProcessIdentity.parse(one) for one in found["nodes"].values() if one is not None]
+        is_complete = found.keys() == _Endpoints.__required_keys__
+        if is_complete and all(one and one.is_alive() for one in supervisors) and any(map(_is_up, found["nodes"])):
+            return found
+    return None
 
 
 def _is_up(url: str) -> bool:
@@ -115,7 +147,7 @@ def _is_up(url: str) -> bool:
     return hosts.accepts_connections(address.hostname or "", address.port or 0, _CONNECT_TIMEOUT_S)
 
 
-def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
+def _discover(options: ClusterOptions, cacert: str | None, key: str) -> _Endpoints:
     """Query all configured nodes, and cache and return the endpoints of those that serve. Raises Unavailable if none
     answers.
     """
@@ -139,17 +171,19 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
         else:
             advice = f"Start the cluster with `{options.command_line('start')}`"
         raise Unavailable(f"no node is responding. {advice}, or specify a node with --nodes HOST:PORT")
-    endpoints = ClusterEndpoints(
-        nodes=[one.node.http_url for one in seen if one.serves] or [one.node.http_url for one in seen],
+    used = [one for one in seen if one.serves] or seen
+    supervisors = {one.node.http_url: ProcessIdentity.parse(one.supervisor) for one in used}
+    endpoints = _Endpoints(
+        nodes={url: one.record() if one else None for url, one in supervisors.items()},
         cacert=cacert or security.ca_file or None,
         cert=None if security.client_certs == "none" else security.cert_of(CALLER),
         token_file=security.token_file,
     )
-    places = [
-        DiscoveredNode(one.node.http_url, one.node.me.host, ProcessIdentity.parse(one.supervisor)) for one in seen
-    ]
-    if any(one.serves or one.observation.rejects_token for one in seen):
-        endpoint_cache.save(places, endpoints, options, cacert)
+    # Without a supervisor, nothing would show that another cluster has taken over a loopback port.
+    local = {one.node.http_url for one in used if hosts.is_loopback(one.node.me.host)}
+    nodes = {url: supervisor for url, supervisor in endpoints["nodes"].items() if supervisor or url not in local}
+    if nodes and any(one.serves or one.observation.rejects_token for one in seen):
+        known_members.save_reached(configuration, key, endpoints | {"nodes": nodes})
     return endpoints
 
 

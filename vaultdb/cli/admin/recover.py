@@ -7,7 +7,6 @@ from pathlib import Path
 
 import click
 
-from vaultdb.cli import endpoint_cache
 from vaultdb.cli.admin.restore import BUMP_REVISIONS, KEEP_TOKENS
 from vaultdb.cli.console import warn
 from vaultdb.cli.options import ClusterOptions, cluster_options
@@ -16,6 +15,7 @@ from vaultdb.errors import Unavailable
 from vaultdb.maintenance import recover, stopped_node, survivors
 from vaultdb.maintenance.archive import lineage
 from vaultdb.maintenance.loginspect import LogEnd
+from vaultdb.net import known_members
 
 CONFIRMATION = "the others are lost"
 
@@ -74,7 +74,7 @@ def recover_cluster(
         is_listed = any(address.id == node.id for address in listed.nodes)
         chosen = recover.RecoveryOptions(revisions_bump=bump, keep_tokens=keep_tokens, is_listed=is_listed, warn=warn)
         done = recover.recover(configuration, node, source, chosen)
-    endpoint_cache.clear()
+    known_members.forget_reached()
     revision = "" if done.old_revision is None else f" (revision {done.old_revision})"
     click.echo(
         f"Recovered {done.node} in {configuration.data_path} up to index {done.index}{revision}; the next revision is"
