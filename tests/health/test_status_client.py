@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from collections.abc import Awaitable, Callable, Iterator
 
 import pytest
@@ -12,7 +13,7 @@ from tests.monitor.fakes import FakeNode, configuration, status
 from vaultdb.health.evaluation import evaluate
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.observations import ClusterObservation
-from vaultdb.health.status_client import STATUS_BYTES_MAX, StatusClient
+from vaultdb.health.status_client import STATUS_BYTES_MAX, StatusClient, get_once
 from vaultdb.runtime.clock import sleep_ms
 
 
@@ -71,6 +72,26 @@ def test_a_refused_connection(node: FakeNode) -> None:
         assert failure.value.refused
 
     run_scenario(node, scenario)
+
+
+def test_a_command_outlasts_a_slow_name_server_and_tries_each_address(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bugs: the timeout includes the lookup; a node is not down if several of its addresses refuse."""
+    address, look_up = configuration([node.port]).nodes[0], socket.getaddrinfo
+
+    def look_up_slowly(_host: str, *rest: int) -> list[object]:
+        sleep_ms(delay_ms)
+        return [*look_up("127.0.0.2", *rest), *look_up("127.0.0.1", *rest)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up_slowly)
+    delay_ms = 2_100
+    assert get_once(address, "/status", 2_000, None, "")["node"] == "node0"
+    delay_ms = 0
+    node.stop()
+    with pytest.raises(NoAnswer, match="connection refused") as failure:
+        get_once(address, "/status", 60_000, None, "")
+    assert failure.value.refused
 
 
 def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:

@@ -5,29 +5,26 @@ There are two sources: a node's /status over HTTP and, for a node on this machin
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.node_status import LEARNER, NodeStatus, parse_process, parse_service
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer, clock_ahead_ms
-from vaultdb.health.status_client import StatusClient
+from vaultdb.health.status_client import get_once, status_of
 from vaultdb.health.status_model import Member, Members
 from vaultdb.net import tls, tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
-
-T = TypeVar("T")
 
 HTTP_TIMEOUT_S = 1.0
 """The timeout when nodes are probed one after another. It is short, so that a hung node delays the others little."""
@@ -230,7 +227,7 @@ def probe_in_parallel(nodes: Sequence[NodeConfig]) -> list[ProbedNode]:
             return probed
         reason = None
         try:
-            _ask(node, PARALLEL_TIMEOUT_S, lambda client: client.get_json("/health/ready"))
+            _get(node, "/health/ready", PARALLEL_TIMEOUT_S)
         except NoAnswer as error:
             reason = str(error)
         if reason == probed.not_ready_reason:
@@ -312,19 +309,13 @@ def record_failure(node: NodeConfig, reason: str) -> None:
 
 def fetch(node: NodeConfig, timeout_s: float) -> NodeStatus:
     """Return the node's /status. Raises NoAnswer."""
-    return _ask(node, timeout_s, StatusClient.fetch)
+    return status_of(_get(node, "/status", timeout_s))
 
 
-def _ask(node: NodeConfig, timeout_s: float, request: Callable[[StatusClient], Awaitable[T]]) -> T:
-    """Run a request of StatusClient with this command's token. Raises NoAnswer, also if the token file is unusable."""
+def _get(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
+    """GET `path` with this command's token. Raises NoAnswer, also if the token file is unusable."""
     try:
         token = tokens.find(node.config.security.token_file)
     except ConfigInvalid as error:
         raise NoAnswer(str(error)) from error
-    client = StatusClient(node.me, int(timeout_s * 1000), tls.trust_of(node.config.security), token=token)
-
-    async def send() -> T:
-        with contextlib.closing(client):
-            return await request(client)
-
-    return asyncio.run(send())
+    return get_once(node.me, path, int(timeout_s * 1000), tls.trust_of(node.config.security), token)

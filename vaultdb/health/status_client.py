@@ -1,4 +1,4 @@
-"""Polls one node with asyncio, over a persistent connection, for the commands, the monitor and `GET /cluster/health`.
+"""Asks a node for its status. Commands call `get_once`; the monitor and `GET /cluster/health` use StatusClient.
 
 Every network, HTTP and JSON error becomes a `NoAnswer`, with a message that can be shown in a finding.
 """
@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from vaultdb.client.http import AsyncNodeHttpClient
-from vaultdb.client.node_http import BadResponse, Headers, Response
+from vaultdb.client.node_http import BadResponse, Headers, NodeHttpClient, Response
 from vaultdb.config import NodeAddress
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.health.no_answer import NoAnswer
@@ -27,6 +27,30 @@ _LOCAL_PAUSE_MS = 100
 request is repeated.
 """
 _NOT_A_STATUS = "the response is not a valid node status; check that the address belongs to a VaultDB node"
+_ACCEPT_JSON = [("Accept", "application/json")]
+
+
+def get_once(address: NodeAddress, path: str, timeout_ms: int, trust: Trust | None, token: str) -> dict[str, Any]:
+    """Block until the node has returned the JSON object at `path`. Raises NoAnswer.
+
+    The timeout does not include the lookup of the host name, so a slow name server does not make a node look dead.
+    """
+    client = NodeHttpClient(address.host, address.http_port, timeout_s=timeout_ms / 1000, trust=trust, token=token)
+    try:
+        response = client.request("GET", path, headers=_ACCEPT_JSON, bytes_max=STATUS_BYTES_MAX)
+    except (Unavailable, Unknown) as error:
+        raise _no_answer(error, timeout_ms) from error
+    finally:
+        client.close()
+    return _document_of(response)
+
+
+def status_of(document: dict[str, Any]) -> NodeStatus:
+    """Parse the response to /status. Raises NoAnswer."""
+    try:
+        return parse_status(document)
+    except ValueError as error:
+        raise NoAnswer(_NOT_A_STATUS) from error
 
 
 class StatusClient:
@@ -61,12 +85,12 @@ class StatusClient:
 
     async def fetch(self) -> NodeStatus:
         """Return the node's /status. Raises NoAnswer."""
-        document = await self.get_json("/status")
         try:
-            return parse_status(document)
-        except ValueError as error:
-            self.close()
-            raise NoAnswer(_NOT_A_STATUS) from error
+            return status_of(await self.get_json("/status"))
+        except NoAnswer as error:
+            if not error.status:  # Another server may have the address, so the next request resolves the name again.
+                self.close()
+            raise
 
     async def token_info(self) -> dict[str, Any]:
         """Return the name and the rights of this client's token. Raises NoAnswer."""
@@ -74,7 +98,7 @@ class StatusClient:
 
     async def get_json(self, path: str, *, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any]:
         """Return the JSON object at `path`. Raises NoAnswer."""
-        get = partial(self.request, "GET", path, headers=[("Accept", "application/json")], bytes_max=bytes_max)
+        get = partial(self.request, "GET", path, headers=_ACCEPT_JSON, bytes_max=bytes_max)
         started_ns = monotonic_ns()
         try:
             response = await get()
@@ -82,16 +106,7 @@ class StatusClient:
             if (monotonic_ns() - started_ns) / NS_PER_MS <= self._timeout_ms + _LOCAL_PAUSE_MS:
                 raise
             response = await get()  # this process got no CPU time, which says nothing about the node
-        if response.is_from_extension and response.status != 200:
-            raise NoAnswer(str(response.error())[:TEXT_CHARACTERS_MAX], status=response.status, is_from_extension=True)
-        if (document := response.document()) is None:
-            self.close()
-            raise NoAnswer(f"{_NOT_A_STATUS} (HTTP status {response.status})")
-        if response.status != 200:
-            detail = str(response.error())[:TEXT_CHARACTERS_MAX]
-            reason = detail if document.get("detail") else f"the node returned {detail}"
-            raise NoAnswer(reason, status=response.status, problem=document)
-        return document
+        return _document_of(response)
 
     async def request(
         self, method: str, path: str, body: bytes = b"", headers: Headers = (), *, bytes_max: int = STATUS_BYTES_MAX
@@ -113,16 +128,27 @@ class StatusClient:
                     return await self._http.request(method, path, body, headers, bytes_max=bytes_max)
         except (TimeoutError, Unavailable, Unknown) as error:
             self.close()
-            raise self._no_answer(error) from error
+            raise _no_answer(error, self._timeout_ms) from error
 
-    def _no_answer(self, error: Exception) -> NoAnswer:
-        cause = error if isinstance(error, TimeoutError) else error.__cause__
-        if isinstance(cause, TimeoutError):
-            return NoAnswer(f"no answer within {self._timeout_ms} ms")
-        if isinstance(cause, OSError):
-            reason = "connection refused" if cause.errno == errno.ECONNREFUSED else tls.reason(cause).lower()
-            refused = cause.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE)
-            return NoAnswer(
-                reason.replace("tls", "TLS"), refused=refused, certificate_error=tls.verification_error(cause)
-            )
-        return NoAnswer(str(error) if isinstance(error, BadResponse) else f"the response is not valid HTTP: {error}")
+
+def _document_of(response: Response) -> dict[str, Any]:
+    if response.is_from_extension and response.status != 200:
+        raise NoAnswer(str(response.error())[:TEXT_CHARACTERS_MAX], status=response.status, is_from_extension=True)
+    if (document := response.document()) is None:
+        raise NoAnswer(f"{_NOT_A_STATUS} (HTTP status {response.status})")
+    if response.status != 200:
+        detail = str(response.error())[:TEXT_CHARACTERS_MAX]
+        reason = detail if document.get("detail") else f"the node returned {detail}"
+        raise NoAnswer(reason, status=response.status, problem=document)
+    return document
+
+
+def _no_answer(error: Exception, timeout_ms: int) -> NoAnswer:
+    cause = error if isinstance(error, TimeoutError) else error.__cause__
+    if isinstance(cause, TimeoutError):
+        return NoAnswer(f"no answer within {timeout_ms} ms")
+    if not isinstance(cause, OSError):
+        return NoAnswer(str(error))
+    reason = "connection refused" if cause.errno == errno.ECONNREFUSED else tls.reason(cause).lower()
+    refused = cause.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE)
+    return NoAnswer(reason.replace("tls", "TLS"), refused=refused, certificate_error=tls.verification_error(cause))
