@@ -25,6 +25,8 @@ times. Operations on hot keys and the puts of the quote feed do not count, becau
 """
 _FAULT_SHARE_MIN = 0.25
 """The minimum share of the planned faults that must have come about in a valid run."""
+_GAP_SHARE_MAX, _GAP_MS_ALLOWED = 0.25, 60_000
+"""An outage voids a run if it exceeds both this share of the run and this duration, which no faults explain."""
 
 
 def violations(run: ChaosRun) -> list[ConsistencyViolation]:
@@ -65,10 +67,14 @@ def analyze(run: ChaosRun) -> CampaignResult:
         "revisions": run.revision,
         "events_of_watches": sum(len(trace.change_events) for trace in traces),
         "faults": run.fault_count,
-        "longest_gap_ms": longest_gap_ms(ends, run.start_ns, run.healing_ns),
+        "longest_gap_ms": _gap_ms(run),
         "load_of_the_machine": os.getloadavg()[0],
     }
     return CampaignResult(figures, [*problems, *void_reasons(run)], run.seed)
+
+
+def _gap_ms(run: ChaosRun) -> float:
+    return longest_gap_ms([item.returned_ns or 0 for item in run.operations], run.start_ns, run.healing_ns)
 
 
 _CONTEXT_NS = 5 * NS_PER_S
@@ -103,6 +109,8 @@ def void_reasons(run: ChaosRun) -> list[str]:
     mixed = done.total() - sum(done[kind] for kind in separate)
     if mixed < _OPERATIONS_MIN:
         reasons.append(f"void: only {mixed} operations")
+    if (gap_ms := _gap_ms(run)) > max(_GAP_MS_ALLOWED, _GAP_SHARE_MAX * (run.healing_ns - run.start_ns) / NS_PER_MS):
+        reasons.append(f"void: no operation succeeded for {gap_ms / 1_000:.0f} s")
     if run.lease_holders is not None and not (run.lease_holders and run.local_reads):
         reasons.append("void: no follower answered reads under a read lease")
     if limited.KIND in done and not any(record.errors[Busy.code] for record in run.records):

@@ -45,7 +45,16 @@ def test_a_clean_run_passes_unless_it_has_too_few_operations() -> None:
 
 
 def test_a_slow_host_does_not_void_a_run() -> None:
-    assert analyze(replace(run_of(READ), healing_ns=3_600 * NS_PER_S)).faults == []
+    run = replace(run_of(READ), healing_ns=3_600 * NS_PER_S)
+    for at_ns in range(600 * NS_PER_S, run.healing_ns, 600 * NS_PER_S):
+        run.records[0].operations.append(replace(READ, invoked_ns=at_ns, returned_ns=at_ns + 1))
+    assert analyze(run).faults == []
+
+
+def test_a_long_outage_voids_a_run() -> None:
+    assert analyze(replace(run_of(READ), healing_ns=600 * NS_PER_S)).faults == [
+        "void: no operation succeeded for 600 s"
+    ]
 
 
 def test_a_run_is_void_if_a_kind_of_operation_never_succeeds() -> None:
