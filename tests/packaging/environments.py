@@ -18,7 +18,7 @@ SOURCE = (
 PIP = [sys.executable, "-m", "pip"]
 BUILD = ["--quiet", "--disable-pip-version-check", "--no-index", "--no-build-isolation"]
 """Options that make pip build offline, with the setuptools of this interpreter."""
-_VARIABLE_PREFIXES = ("VAULTDB_", "PYTHON", "XDG_", "PIP_")
+_VARIABLE_PREFIXES = ("VAULTDB_", "PYTHON", "PYTEST_", "XDG_", "PIP_")
 
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
