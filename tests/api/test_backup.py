@@ -373,6 +373,7 @@ def test_a_truncated_file_is_not_padded(tmp_path: Path) -> None:
         b"".join(Backup(tmp_path / "made", manifest, lambda: None).chunks())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rate_bytes_per_s", "is_sent"), [(2 * limits.MIB, True), (limits.BACKUP_RATE_BYTES_MIN // 2, False)]
 )

@@ -130,6 +130,7 @@ def test_a_scan_shows_one_state_whatever_is_written_meanwhile(client: Any) -> No
     assert scan.revision == entries[0].revision
 
 
+@pytest.mark.long
 def test_large_values_are_split_across_responses(client: Any) -> None:
     values = {f"large/{number}": b"%d" % number * 1_000_000 for number in range(9)}
     for key, value in values.items():

@@ -169,6 +169,7 @@ def test_a_deletion_is_ordered_like_a_put_and_is_never_dropped(any_client: Any, 
     assert (any_client.snapshot().values, feed.pending) == ({"c": b"2"}, 0)
 
 
+@pytest.mark.long
 def test_a_feed_deletes_more_than_a_transaction_may_read(memory_node: MemoryNode) -> None:
     async def scenario(client: AsyncClient[bytes], _: Network) -> None:
         for number in range(18):

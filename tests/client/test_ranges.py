@@ -45,7 +45,7 @@ def test_finished_scans_do_not_evict_an_unfinished_one(client: Any) -> None:
     assert len(list(report)) == 1_000
 
 
-@pytest.mark.repeats("any_client")
+@pytest.mark.long
 def test_long_scans_and_consumers_leave_no_cursor(memory_node: MemoryNode, any_client: Any) -> None:
     for _ in range(2):
         any_client.txn(then=[Key("t/").append(b"")] * 5_001, once=False)

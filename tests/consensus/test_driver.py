@@ -310,6 +310,7 @@ def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluste
     assert {answer.code for answer in leader.answers if type(answer) is ipc.Rejected} == {"busy"}
 
 
+@pytest.mark.long
 def test_unavailable_storage_does_not_grow_the_logs_memory(tmp_path: Path) -> None:
     cluster = Cluster(3, tmp_path)
     leader = cluster.elect()

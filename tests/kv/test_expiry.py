@@ -184,6 +184,7 @@ class CountingStore(MemoryStore):
         return found
 
 
+@pytest.mark.long
 def test_replaying_a_mass_expiry_in_one_write_takes_linear_time() -> None:
     """After a crash, many entries that expired many keys are replayed at once.
 

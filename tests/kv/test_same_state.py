@@ -129,6 +129,7 @@ def sum_of(seed: int) -> str:
     return summed.hexdigest()
 
 
+@pytest.mark.repeats("seed", quick=2)
 @pytest.mark.parametrize("seed", SUMS)
 def test_the_same_log_gives_the_same_state(seed: int) -> None:
     assert sum_of(seed) == SUMS[seed]

@@ -333,6 +333,7 @@ def test_ctrl_c_leaves_nothing(original: Path, tmp_path: Path) -> None:
     assert_nothing_is_left(tmp_path / "b")
 
 
+@pytest.mark.long
 def test_a_flipped_byte_is_noticed_or_does_not_matter(original: Path, tmp_path: Path) -> None:
     """Promise: if a backup is received without an error, its files equal the original ones."""
     data = tar_of(original)
@@ -750,7 +751,7 @@ def test_insufficient_space_is_detected_before_anything_is_created(original: Pat
     assert not config.data_path.exists()
 
 
-@pytest.mark.repeats("point")
+@pytest.mark.long
 @pytest.mark.parametrize("point", ["restore.begun", "restore.made", "restore.placed"])
 def test_an_interrupted_restore_is_refused_wherever_it_is_found(original: Path, config: Config, point: str) -> None:
     """Promise: no node starts on a partly restored cluster. Otherwise, the empty nodes could elect a leader that lacks

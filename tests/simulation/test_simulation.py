@@ -235,10 +235,10 @@ def test_planted_bugs_of_the_autopilot_are_found(monkeypatch, name, bug, violati
         all(map(run_seed, range(STANDBY_SEEDS, STANDBY_SEEDS + 100)))
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 16, marks=pytest.mark.long)])
-def test_wrong_names_and_broken_links_violate_no_promise(first: int, seeds: int) -> None:
-    figures = Counter[str]()
-    for seed in range(first, first + seeds):
+@pytest.mark.long
+def test_wrong_names_and_broken_links_violate_no_promise() -> None:
+    figures, seeds = Counter[str](), 18
+    for seed in range(1, 1 + seeds):
         figures.update(run_seed(LINK_SEEDS + seed).figures())
     faults = ("fault_exchange_addresses", "fault_resolve_late", "fault_break_link")
     assert min(figures[name] for name in (*faults, "moves_despite_broken_links")) >= seeds // 2

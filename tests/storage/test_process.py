@@ -160,6 +160,7 @@ def test_every_new_connection_is_subscribed_on(node: StorageNode) -> None:
         assert node.consensus.expect(ipc.Subscribe) == [index, 0]
 
 
+@pytest.mark.long
 def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None:
     """The log is replayed on top of whatever was flushed.
 
@@ -220,6 +221,7 @@ def test_a_flush_is_reported_without_further_traffic(node: StorageNode) -> None:
     assert node.start() == [1, 1], "what was called flushed survives kill -9"
 
 
+@pytest.mark.long
 def test_requests_are_served_while_a_digest_is_computed(node: StorageNode) -> None:
     node.start()
     pairs = [(b"%08d" % number, b"v") for number in range(60_000)]
@@ -326,6 +328,7 @@ def test_results_wait_for_an_api_that_connects_late(node: StorageNode) -> None:
     assert node.api.status()["counters"]["results_dropped_total"] == 0
 
 
+@pytest.mark.long
 def test_values_that_have_no_room_in_a_message_are_left_out(node: StorageNode) -> None:
     """An oversized message would close the connection, and lose everything queued on it."""
     node.start()

@@ -98,6 +98,7 @@ def test_programs_that_have_loaded_vaultdb_can_run_pytest(tmp_path: Path) -> Non
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_clients_that_were_created_on_import_use_the_node_of_each_test(tmp_path: Path) -> None:
     (tmp_path / "test_early.py").write_text(
         "import asyncio, os, pytest\n"
@@ -121,7 +122,7 @@ def test_clients_that_were_created_on_import_use_the_node_of_each_test(tmp_path:
     assert "3 passed" in outcome_of(tmp_path)
 
 
-@pytest.mark.repeats("arguments")
+@pytest.mark.long
 @pytest.mark.parametrize("arguments", [[], ["-p", "vaultdb.testing.plugin"]])
 def test_the_environment_of_a_checkout_has_the_fixtures(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str]

@@ -165,6 +165,7 @@ def test_a_purge_is_recorded_and_other_times_stay_readable(
     assert client.history("prices/A").purges == ()
 
 
+@pytest.mark.long
 def test_reads_by_time_are_exact_beyond_the_shared_history(node: MemoryNode, client: Client[bytes]) -> None:
     """Beyond the event history, only one revision per second has a stored time. Planted bugs: the last revision of that
     second is used; the revision found for the first key of `get_many` is reused for the other keys.

@@ -66,6 +66,7 @@ def test_a_folder_ends_at_the_first_of_several_separators(client: Client[str]) -
             get(client, **query)
 
 
+@pytest.mark.long
 def test_a_large_range_is_estimated_with_bounded_work(large: Client[str], monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[int] = []
     take = DatabaseView.take
@@ -118,6 +119,7 @@ def test_an_in_memory_node_has_no_disk(client: Client[str]) -> None:
         client.disk_usage()
 
 
+@pytest.mark.long
 def test_du_marks_estimates(node: MemoryNode, large: Client[str]) -> None:
     large.put("\x1b[2J/a", "v" * 1_000)
     lines = CliRunner().invoke(cli, ["du", "--nodes", node.address], catch_exceptions=False).stdout.splitlines()

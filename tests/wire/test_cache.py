@@ -131,6 +131,7 @@ def run(writer: ModuleType = writing, reader: ModuleType = reading) -> int:
     return hits
 
 
+@pytest.mark.long
 def test_every_lookup_gives_one_state_of_the_log() -> None:
     assert run() > 1_000
 

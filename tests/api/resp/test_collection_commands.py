@@ -220,6 +220,7 @@ def test_a_script_sees_doubles_and_pairs_in_resp3(run):
     run(scenario)
 
 
+@pytest.mark.repeats("line")
 @pytest.mark.parametrize("line", ["RPUSH k X", "SADD k X", "ZADD k 1 X", "HSET k X X"])
 def test_elements_of_the_maximum_size(run, line):
     elements = [(b"%d" % number).rjust(limits.VALUE_BYTES_MAX) for number in range(5)]
@@ -270,6 +271,7 @@ def test_a_range_that_is_too_large_for_a_reply_is_not_read(run, monkeypatch, kin
     run(scenario)
 
 
+@pytest.mark.long
 def test_large_members_that_differ_only_at_their_end(run):
     members = [(b"%02d" % number).rjust(300_000) for number in range(12)]
 

@@ -116,6 +116,7 @@ def test_get_prints_the_elements(node):
     assert json.loads(*get("small:1", "--json"))["elements"] == ["1"]
 
 
+@pytest.mark.long
 def test_an_export_is_imported_unchanged(node, wire, tmp_path):
     expected, file = contents(wire), str(tmp_path / "keys.jsonl")
     done = node.launch("export", file, "--prefix", "__redis_db3__/", "--strip-prefix", "--ttls")

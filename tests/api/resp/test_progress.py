@@ -296,6 +296,7 @@ OVERSIZED = {
 }
 
 
+@pytest.mark.repeats("kind", quick=2)
 @pytest.mark.parametrize("kind", OVERSIZED)
 def test_a_script_that_reaches_a_limit_changes_nothing_and_is_reported(run: Run, kind: str) -> None:
     async def scenario(client: Client) -> None:

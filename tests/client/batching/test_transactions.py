@@ -109,6 +109,7 @@ def test_a_malformed_write_fails_alone(address: str, is_native: bool) -> None:
     play(address, scenario, is_native=is_native)
 
 
+@pytest.mark.long
 def test_transactions_that_exceed_the_budget_of_an_entry_keep_their_order(memory_node: MemoryNode) -> None:
     """Planted bug: the whole batch is resent, and replaying its first results uses up the budget every time."""
 

@@ -108,6 +108,7 @@ def test_a_sector_that_cannot_be_read_is_damage(harness: Harness, monkeypatch: p
         open_log(harness.directory)
 
 
+@pytest.mark.long
 def test_every_flipped_byte_of_a_closed_segment_is_found_by_the_scrub(harness: Harness) -> None:
     """The scrub also reports no damage in an intact segment."""
     for number, path in enumerate(harness.files[:-1], start=1):

@@ -96,7 +96,7 @@ def forged_value(size: int, offset: int) -> bytes:
     return bytes(data)
 
 
-@pytest.mark.repeats("is_followed")
+@pytest.mark.long
 @pytest.mark.parametrize("is_followed", [False, True])
 def test_a_value_full_of_fake_records_is_searched_in_linear_time(
     monkeypatch: pytest.MonkeyPatch, *, is_followed: bool

@@ -43,6 +43,7 @@ def test_the_leader_knows_the_broken_links_between_running_members(start):
     assert broken_links(cluster) == []
 
 
+@pytest.mark.repeats("broken", "wanted", "is_refused", quick=2)
 @pytest.mark.parametrize(
     ("broken", "wanted", "is_refused"),
     [

@@ -296,6 +296,7 @@ def test_a_rollback_is_also_found_by_an_archiver_that_kept_running(
     assert archiver.work()["timeline"] != before
 
 
+@pytest.mark.repeats("lost")
 @pytest.mark.parametrize("lost", ["", "bases", "files", "log"])
 def test_missing_objects_are_reported_and_replaced_before_the_next_check(cluster: Cluster, lost: str) -> None:
     archiver = SteppedArchiver(cluster)

@@ -44,7 +44,7 @@ def answers(tmp_path: Path, errors_s: list[float], base_at: int = 0) -> list[str
         return [marks(lambda time_ms: moment(harness, time_ms)), marks(restored)]
 
 
-@pytest.mark.repeats("base_at")
+@pytest.mark.repeats("base_at", "errors_s", "expected", quick=3)
 @pytest.mark.parametrize("base_at", [0, 4])
 @pytest.mark.parametrize(
     ("errors_s", "expected"),
@@ -62,11 +62,13 @@ def test_a_time_is_exact_or_refused(tmp_path: Path, errors_s: list[float], expec
     assert answers(tmp_path, errors_s, base_at) == [expected, expected]
 
 
+@pytest.mark.long
 def test_a_lasting_correction_affects_only_the_times_around_it(tmp_path: Path) -> None:
     """Later times are taken as the corrected clock showed them, so they differ from those of the first clock."""
     assert answers(tmp_path, [*[0] * 5, *[-3] * 9])[0] == "==???xxxxxxxx"
 
 
+@pytest.mark.long
 def test_downtime_long_after_a_correction_is_not_taken_for_a_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

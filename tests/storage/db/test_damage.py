@@ -155,12 +155,12 @@ def check(found: Counter[tuple[str, str]]) -> None:
     assert found["MANIFEST", "reported when opened"]
 
 
-@pytest.mark.parametrize("flips", [60, pytest.param(250, marks=pytest.mark.long)])
-def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path, flips: int) -> None:
+@pytest.mark.long
+def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path) -> None:
     """Planted bug: a scan does not check the iterator's status."""
     source = random.Random(1)
     found: Counter[tuple[str, str]] = Counter()
-    for number in range(flips):
+    for number in range(250):
         file = source.choice(sample.files) if number % 2 else source.choice(sample.files[-1:] + sample.files[:3])
         directory = sample.copy(tmp_path / "db", file)
         with (directory / file.name).open("r+b") as handle:

@@ -154,6 +154,7 @@ def trimmed_history(replica: Replica, _step: int) -> None:
         assert len(view.take(HISTORY, HISTORY_END, BATCH, limits.MIB, reverse=True)[0]) == 10
 
 
+@pytest.mark.repeats("workload", quick=3)
 @pytest.mark.parametrize(
     "workload",
     [
@@ -195,7 +196,7 @@ def test_a_view_keeps_its_upper_bound_alive(engine: Engine) -> None:
         assert view.take_keys(*data_range(b"", b""), 10) == ([DATA + b"a"], True)
 
 
-@pytest.mark.repeats("skipped_max", "ranges_max")
+@pytest.mark.long
 @pytest.mark.parametrize(("skipped_max", "ranges_max"), [(1, 100), (2, 4), (5, 8), (12, 100)])
 def test_reads_of_new_and_old_views_match_a_dictionary(
     engine: Engine, monkeypatch: pytest.MonkeyPatch, skipped_max: int, ranges_max: int

@@ -84,6 +84,7 @@ def one_pass(engine: Engine, directory: Path) -> None:
         scrubber.advance(scrubber.next_ns)
 
 
+@pytest.mark.long
 def test_few_keys_are_counted_exactly_although_there_were_many(tmp_path: Path) -> None:
     """Planted bug: the count keeps its low sampling rate after a mass deletion, and so misses the few remaining
     keys.

@@ -58,6 +58,7 @@ def expire_keys(engine: Engine, step: int) -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("megabytes", "is_from_0_3"), [(150, False), (300, False), (300, True)])
 def test_short_lived_keys_leave_the_files_of_other_data_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, megabytes: int, is_from_0_3: bool

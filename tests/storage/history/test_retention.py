@@ -248,7 +248,7 @@ def test_the_past_is_right_in_the_middle_of_a_pass(
     assert (b"ab" in kept) == ("age_ms" not in limit)
 
 
-@pytest.mark.repeats("limit")
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [{"count": 10}, {"age_ms": 10_000}], ids=str)
 def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int]

@@ -152,7 +152,7 @@ def _changes(harness: HistoryHarness, key: bytes, revision: int) -> bool:
     return any(key in event[2][::2] for event in events)
 
 
-@pytest.mark.repeats("filled")
+@pytest.mark.long
 def test_a_value_is_read_correctly_at_every_retained_revision(filled: HistoryHarness) -> None:
     """Planted bugs: the first change at or after the revision is returned; a deleted key is returned with its last
     value.

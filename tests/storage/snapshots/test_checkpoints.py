@@ -325,6 +325,7 @@ def digest_of(directory: Path) -> tuple[int, int, int, str]:
     return digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()
 
 
+@pytest.mark.repeats("step")
 @pytest.mark.system
 @pytest.mark.parametrize("step", ["checkpoint.made", "checkpoint.hashed", "checkpoint.sealed", "checkpoint.finished"])
 def test_killed_at_any_step_there_is_a_whole_checkpoint_or_none(node: StorageNode, step: str) -> None:

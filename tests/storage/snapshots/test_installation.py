@@ -180,6 +180,7 @@ def test_waiting_requests_are_resent_after_an_installation(node: StorageNode) ->
     node.api.socket.disable_monitor()
 
 
+@pytest.mark.repeats("damage")
 @pytest.mark.system
 @pytest.mark.parametrize("damage", ["no manifest", "no file", "short file", "another index", "outside"])
 def test_an_invalid_received_state_is_refused_and_the_database_is_kept(node: StorageNode, damage: str) -> None:

@@ -138,6 +138,7 @@ def test_a_script_does_not_affect_the_next_one(change: str) -> None:
     assert evaluate(probe) == [b"[[0.12345]]", None, 200]
 
 
+@pytest.mark.repeats("work")
 @pytest.mark.parametrize("work", ["cjson.encode({s, i})", "cmsgpack.pack(s, i)", "struct.pack('si', s, i)"])
 def test_libraries_work_after_memory_ran_out_in_one_of_them(work: str) -> None:
     fill = "local s, t = string.rep('x', 1e5), {} for i = 1, 600 do t[i] = s .. i end"
