@@ -10,15 +10,17 @@ import contextlib
 import http.client
 import json
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 from vaultdb.client._failover import Address, Failover, summary
 from vaultdb.client._transport.error_decoder import decode_http_error
-from vaultdb.client.node_http import NodeHttpClient
 from vaultdb.errors import ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
+
+if TYPE_CHECKING:
+    from vaultdb.client.node_http import NodeHttpClient
 
 Document = dict[str, Any]
 
@@ -171,6 +173,8 @@ class ClusterAdmin:
         return sorted(self._addresses, key=lambda address: order.get(address, 2))
 
     def _node(self, host: str, port: int, timeout_s: float) -> NodeHttpClient:
+        from vaultdb.client.node_http import NodeHttpClient  # imported late, to keep this module cheap to import
+
         return NodeHttpClient(host, port, timeout_s=timeout_s, trust=self._trust, token=self._token)
 
     def _begin_backup(self, host: str, port: int, query: str = "") -> http.client.HTTPResponse:
