@@ -125,12 +125,13 @@ def scripted(test: Callable[[ScriptedNode], Coroutine[Any, Any, None]]) -> Calla
 
 
 def as_test(run: Callable[[], Coroutine[Any, Any, None]], test: Callable[..., object]) -> Callable[[], None]:
-    """Return a function with the name of `test` that runs `run` in a new event loop."""
+    """Return a function with the name and the markers of `test` that runs `run` in a new event loop."""
 
     def wrapper() -> None:
         asyncio.run(run())
 
     wrapper.__name__, wrapper.__doc__ = test.__name__, test.__doc__
+    vars(wrapper).update(vars(test))
     return wrapper
 
 

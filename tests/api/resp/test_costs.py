@@ -184,6 +184,7 @@ def test_the_tables_have_every_command_for_collections():
     assert {name for name, one in COMMANDS.items() if one.is_for_collections or one.group == "hash"} <= names
 
 
+@pytest.mark.sources
 @pytest.mark.repeats("is_stored")
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("is_stored", [True, False], ids=["stored", "after other calls in its transaction"])
@@ -199,6 +200,7 @@ def test_ten_times_the_size(table, factor, is_stored):
     assert not too_costly | not_interruptible, f"{too_costly=}, {not_interruptible=}"
 
 
+@pytest.mark.sources
 def test_ten_times_the_size_of_similar_elements():
     setup = "RPUSH list *M; SADD set *M; ZADD zset *1,M; HSET hash *M,M"
     for line in ("RPUSH list *M", "SADD new *M", "SREM set *M", "ZADD zset *2,M", "HSET new *M,M", "HGETALL hash"):
