@@ -17,7 +17,7 @@ import pytest
 
 from tests.storage.databases import open_engine
 from vaultdb import limits
-from vaultdb.kv.machine import AppliedPosition, Changes, Versioned
+from vaultdb.kv.machine import AppliedPosition, Changes
 from vaultdb.storage.db.cache import WRITE_THROUGH_BYTES_MAX, ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.wire.applied_table import AppliedTable
@@ -128,16 +128,6 @@ def test_untouched_pages_take_no_memory_even_after_restarts() -> None:
     assert psutil.Process().memory_info().rss - before < 30 * limits.MIB
 
 
-class Unreachable:
-    """A fake engine that fails the test if it is read."""
-
-    def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
-        raise AssertionError(f"RocksDB was asked for {keys}")
-
-    existing = read
-
-
-@pytest.mark.sources
 def test_what_was_written_or_read_before_touches_no_rocksdb(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine.write({b"read": (b"1", 1), b"deleted": (b"1", 1)}, AppliedPosition(1, 1, 0))
@@ -145,12 +135,13 @@ def test_what_was_written_or_read_before_touches_no_rocksdb(tmp_path: Path) -> N
     store = CachedStore(engine, cache)
     store.read([b"read", b"absent", b"deleted"])
     store.write({b"written": (b"2", 2), b"deleted": None}, AppliedPosition(2, 2, 0))
-    store._engine = Unreachable()  # type: ignore[assignment]
+    engine.close()  # Any read of RocksDB now fails.
     keys = [b"written", b"deleted", b"read", b"absent"]
     assert store.read(keys) == [(b"2", 2), None, (b"1", 1), None]
     assert (cache.hits, cache.misses) == (4, 3)
     assert store.existing(keys) == [b"written", b"read"]
-    engine.close()
+    with pytest.raises(Exception, match="closed"):
+        store.read([b"uncached"])
 
 
 def test_the_api_learns_when_the_tokens_may_have_changed(tmp_path: Path) -> None:
