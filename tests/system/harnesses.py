@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import sys
 import tempfile
@@ -19,10 +20,13 @@ from tests.processes import PATIENCE_S
 
 def run_harness(name: str, *arguments: str) -> str:
     """Run a harness, check that it succeeds, and return its output. Skip the test if the machine lacks a
-    requirement.
+    requirement. Benchmarks run on the sources, because compiling them would take minutes.
     """
     command = [sys.executable, "-m", "bench", name, *arguments]
-    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+    environment = {"BENCH_PROGRAM": str(ROOT), **os.environ}
+    with subprocess.Popen(
+        command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
         try:
             output, _ = process.communicate()
         except BaseException:
