@@ -77,7 +77,13 @@ def valkey(valkey_port: int) -> Iterator[Valkey]:
 
 
 def _normalized(reply: bytes) -> bytes:
-    """Remove addresses, and the SHA-1 in errors, which Valkey 9.1 omits."""
+    """Remove addresses, and the SHA-1 in errors, which Valkey 9.1 omits.
+
+    `coroutine.resume` is wrapped in a Lua function to notice a lack of memory. If it refuses its argument, it therefore
+    cannot always tell the caller's line or the name by which it was called.
+    """
+    if b"(coroutine expected)" in reply:
+        return b"error" if reply.startswith(b"-") else b"caught error"
     if b": 0x" in reply:
         reply = re.sub(rb"^\$\d+|(?<=: 0x)[0-9a-f]+", b"", reply)
     return re.sub(rb" script: [0-9a-f]{40}, on ", b" script: on ", reply)
