@@ -92,6 +92,8 @@ class SteadyLoad(ABC):
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             self._count += 1
+            # If this loop lacks CPU time, a burst of overdue requests would delay it until all attempts time out.
+            await asyncio.sleep(0)
         await asyncio.gather(*self._tasks)
         for connection in (one for idle in self._idle.values() for one in idle):
             connection.close()
