@@ -166,7 +166,7 @@ def measure(player: Path, stores: Sequence[Store], row: Row, seconds: float, rou
     def sample(store: Store, count: int) -> tuple[float, float]:
         before_s = store.cpu_s()
         played = play(player, store, row, map(row.requests, range(count)))
-        time.sleep(0.05)  # The other nodes apply the last entries a little later.
+        time.sleep(0.2)  # Followers without clients defer the last entries for up to 100 ms.
         return played.per_second, 1e6 * (store.cpu_s() - before_s) / count
 
     counts = [(store, warm_up(player, store.prepared(row), row, seconds)) for store in stores]
