@@ -7,7 +7,7 @@ lone, concurrent    One or 32 HTTP connections read at a follower, while 100 oth
 killed-holder, frozen-holder
                     The longest time without an acknowledged write after the fault. Writes go to the other nodes, 200
                     per second, and all nodes get linearizable reads.
-first-read          A follower's first linearizable read after two seconds without readers, while the leader gets 1,500
+first-read          A follower's first linearizable read after 11 s without readers, while the leader gets 1,500
                     writes per second. The baseline is a second read of the same follower.
 new-keys            Writes new keys, and reads five times as many at random on all nodes, in 64 pipelines of 16. The
                     baseline is the same reads again, when each node has read those keys before.
@@ -44,7 +44,9 @@ _FOLLOWER_KEYS = 1_000
 """The number of keys that are read at the follower."""
 _READS_PER_NEW_KEY = 5
 _WRITES_BESIDE_READS_PER_S, _WRITES_IN_FAULTS_PER_S, _READS_IN_FAULTS_PER_S = 100, 200, 100
-_WRITES_IN_QUIET_PER_S, _QUIET_MS = 1_500, 2_000
+_WRITES_IN_QUIET_PER_S = 1_500
+_QUIET_MS = 11_000
+"""A follower begins to defer its work after 10 s without reads."""
 _AFTER_FAULT_MS = 500
 """How long a fault is still observed after writes have resumed, in case they pause again."""
 
