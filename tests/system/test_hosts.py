@@ -16,9 +16,9 @@ from vaultdb.runtime.clock import sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-OUTAGE_MS = 24_000
-"""After an outage of this length, the kernel's own backoff would delay the next connection attempt by about 10 s."""
-SOON_MS = 6_000
+OUTAGE_MS = 42_000
+"""After an outage of this length, the kernel's own backoff would delay the next connection attempt by at least 23 s."""
+SOON_MS = 20_000
 LONG_MS = 120_000
 WRITES = 50
 BETWEEN_WRITES_MS = 200

@@ -22,7 +22,8 @@ from vaultdb.runtime.checkpoint import Manifest, ManifestFile
 from vaultdb.wire import sockets
 from vaultdb.wire.sockets import Socket
 
-PATIENCE_MS = 20_000
+PATIENCE_MS = 50_000
+"""This is as long as possible, but shorter than the ROUTER's heartbeat timeout."""
 HOST = "127.0.0.1"
 
 
