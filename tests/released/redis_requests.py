@@ -185,6 +185,21 @@ INCRBYFLOAT s 1
 SET max 9223372036854775807
 INCR max
 """
+BITMAPS = """
+SETBIT bits 9 1
+SETBIT bits 9 2
+GETBIT bits 9
+GETBIT none 9
+BITCOUNT bits
+BITCOUNT bits 0 8 BIT
+BITPOS bits 1
+BITOP NOT inverse bits
+BITOP XOR ones bits inverse
+GET ones
+BITFIELD bits SET u8 0 250 OVERFLOW FAIL INCRBY u8 0 10 OVERFLOW SAT INCRBY u8 0 10
+BITFIELD_RO bits GET i8 0
+BITFIELD_RO bits SET u8 0 1
+"""
 HASHES = """
 HSET h a 1 b two
 HSET h a
@@ -299,6 +314,7 @@ CLIENT SETINFO lib-name me
 CLIENT UNBLOCK 999999
 CLIENT JUMP
 WAIT 0 0
+WAITAOF 1 0 0
 READONLY
 READWRITE
 COMMAND INFO get none
@@ -444,6 +460,7 @@ XDEL stream 2-1
 XTRIM stream MAXLEN 1
 XSETID stream 9-9
 """
+FAMILIES = (STRINGS, BITMAPS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS, LISTS, SETS, SORTED_SETS, STREAMS)
 HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
 """Matches the VaultDB version and the connection id in the reply to HELLO."""
 
@@ -451,11 +468,7 @@ HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
 def of_redis(connection: str) -> list[Document]:
     """Return exchanges for the commands in docs/developing/redis.md, using the connection's protocol version."""
     return [
-        *(
-            exchange
-            for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS, LISTS, SETS, SORTED_SETS, STREAMS)
-            for exchange in exchanges(lines.split("\n")[1:-1], connection)
-        ),
+        *(exchange for lines in FAMILIES for exchange in exchanges(lines.split("\n")[1:-1], connection)),
         exchange("SET timed 1 EX 600", connection),
         *(
             exchange(f"{name} timed", connection, random_part=NUMBER)
@@ -489,7 +502,20 @@ def messages(connection: str) -> list[Document]:
         exchange("UNSUBSCRIBE news", connection),
         exchange("UNSUBSCRIBE", connection),
         exchange("PUNSUBSCRIBE", connection, answers=2),
+        exchange("SSUBSCRIBE orders", connection),
+        exchange("SPUBLISH orders hello"),
+        exchange("", connection),
+        exchange("SUNSUBSCRIBE orders", connection),
         exchange("QUIT", connection),
+    ]
+
+
+def monitored(connection: str) -> list[Document]:
+    """Return exchanges in which `connection` sees the command of another client, with its time and address."""
+    return [
+        exchange("MONITOR", connection),
+        exchange("SET seen 'two words'"),
+        exchange("", connection, random_part=r"(?<=^\+)\d+\.\d+|(?<=:)\d+"),
     ]
 
 
@@ -506,6 +532,7 @@ A_NODE = [
     *messages("subscriber"),
     exchange("HELLO 3", "subscriber of version 3", random_part=HELLO),
     *messages("subscriber of version 3"),
+    *monitored("monitor"),
 ]
 REFUSED = exchanges(
     ["SET a 1", "INCR a", "GET a", "VAULT.PUT a 1", "VAULT.TXN THEN PUT a 1", "VAULT.GET linearizable a", "EXISTS a"]
