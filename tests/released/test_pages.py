@@ -16,7 +16,16 @@ from tests.released.releases import PAGES, RELEASES, read
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-RECORDED = [(release, page) for release in RELEASES if (release / PAGES).exists() for page in read(release, PAGES)]
+
+def distinct_pages(kind: str) -> list[tuple[Path, str]]:
+    """Return the recorded pages that have examples of this kind, except those that repeat another release's."""
+    found: dict[str, tuple[Path, str]] = {}
+    for release in RELEASES:
+        if (release / PAGES).exists():
+            for page, recorded in read(release, PAGES).items():
+                if examples := [example | {"line": 0} for example in recorded[kind]]:
+                    found.setdefault(repr((page, examples)), (release, page))
+    return list(found.values())
 
 
 def named(part: Path | str) -> str:
@@ -30,7 +39,7 @@ def node() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.parametrize(("release", "page"), RECORDED, ids=named)
+@pytest.mark.parametrize(("release", "page"), distinct_pages("programs"), ids=named)
 def test_the_programs_of_a_page_run(
     release: Path, page: str, node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -38,7 +47,7 @@ def test_the_programs_of_a_page_run(
     tutorial.run(pages.programs(read(release, PAGES), page), node)
 
 
-@pytest.mark.parametrize(("release", "page"), RECORDED, ids=named)
+@pytest.mark.parametrize(("release", "page"), distinct_pages("commands"), ids=named)
 def test_the_commands_of_a_page_run(release: Path, page: str) -> None:
     with Sandbox() as place:
         for command in pages.commands(read(release, PAGES), page):
