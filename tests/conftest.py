@@ -2,7 +2,7 @@
 
 - Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
   starting a cluster of its own does. `make test` runs all the others. `_RELEASE_TESTS` lists the long tests that only
-  `make test-release` runs.
+  `make test-release` runs, unless they have the marker `ci`.
 - Mark the parameters that only repeat a check, such as seeds, with `repeats` (repetitions.py). If a test repeats in a
   loop, multiply the count by the fixture `effort`. `make test` then runs a part, and `make test-long` the full amount.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
@@ -57,7 +57,6 @@ _RELEASE_TESTS = (
     # The campaigns and their tools.
     "tests/bench/",
     "tests/fuzzing/",
-    "tests/released/test_version_8.py",
     "tests/simulation/",
     *(
         f"tests/system/test_{name}.py"
@@ -144,7 +143,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         fixtures = set(getattr(item, "fixturenames", ()))
         if fixtures & _LONG_FIXTURES:
             item.add_marker("long")
-        if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or item.nodeid.startswith(_RELEASE_TESTS)):
+        is_listed = item.nodeid.startswith(_RELEASE_TESTS) and not item.get_closest_marker("ci")
+        if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or is_listed):
             item.add_marker("release")
     # These come after `release`, so that `make test-long` runs them in every folder.
     full = [item for item in items if hasattr(item, "callspec") and item.callspec.params.get("effort") == 1]

@@ -35,7 +35,7 @@ def _quiet() -> Iterator[None]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("first", "seeds"), [(1, 16), (17, 48)])
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(1, 16, marks=pytest.mark.ci), (17, 48)])
 def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int) -> None:
     """Run all checkers on fixed seeds. Then check the average activity, because an idle run proves nothing."""
     failures, figures = [], Counter[str]()
@@ -236,6 +236,7 @@ def test_planted_bugs_of_the_autopilot_are_found(monkeypatch, name, bug, violati
 
 
 @pytest.mark.long
+@pytest.mark.ci
 def test_wrong_names_and_broken_links_violate_no_promise() -> None:
     figures, seeds = Counter[str](), 18
     for seed in range(1, 1 + seeds):
