@@ -9,6 +9,7 @@ mirrors               reads of mirrors, which are checked against their bound
 workload/             the operations that clients send, each with its model
 transports/           HTTP, the native port with and without Sentinel, and the Python client
 record, analysis      record the history, and pass it to bench.checkers
+progress              checks that the cluster serves whenever a majority is healthy
 page_owners           checks that the pages of collections exist and have owners
 controls              planted bugs, which prove that the checkers detect violations
 """

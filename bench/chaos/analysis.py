@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from bench.chaos.nemesis import NOT_INJECTED, NemesisEvent
+from bench.chaos.progress import STALL_S_MAX, HealthyMajority
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
 from bench.chaos.workload import collections, conflated, feed, hot_keys, limited, queued, scripts, transact
@@ -23,9 +24,13 @@ _OPERATIONS_MIN = 1_000
 """The minimum number of operations in a valid run, which is enough for the rarest kind in the mix to come up several
 times. Operations on hot keys and the puts of the quote feed do not count, because they come from separate loads.
 """
+_OPERATIONS_PER_S_MIN = 25
+"""A longer run needs this many operations for each second with a healthy majority. It is a twelfth of the offered load,
+so that a slow host reaches it.
+"""
 _FAULT_SHARE_MIN = 0.25
 """The minimum share of the planned faults that must have come about in a valid run."""
-_GAP_SHARE_MAX, _GAP_MS_ALLOWED = 0.25, 60_000
+_GAP_SHARE_MAX, _GAP_S_ALLOWED = 0.25, 55
 """An outage voids a run if it exceeds both this share of the run and this duration, which no faults explain."""
 
 
@@ -53,9 +58,15 @@ def analyze(run: ChaosRun) -> CampaignResult:
         position = max((frame.revision for segment in trace.segments for frame in segment.frames), default=0)
         if position < run.revision:
             problems.append(f"{trace.name} has come to revision {position}, not {run.revision}")
-    for kind in run.unsupported:
-        if any(record.outcomes[kind, DONE] for record in run.records):
-            problems.append(f"{kind} was executed, although the cluster does not use the format that it needs")
+    majority = HealthyMajority(run.impairments, run.answers_ns, run.start_ns, run.healing_ns)
+    stalls = list(majority.stalls(operations))
+    problems += [
+        f"no {stall.kind} succeeded for {stall.length_s:.0f} s"
+        f" from second {(stall.start_ns - run.start_ns) // NS_PER_S},"
+        f" although a majority was healthy for {stall.healthy_s:.0f} s"
+        for stall in stalls
+        if stall.healthy_s > STALL_S_MAX
+    ]
     seconds = (run.healing_ns - run.start_ns) / NS_PER_S
     ends = [item.returned_ns for item in operations if item.returned_ns and item.returned_ns < run.healing_ns]
     figures = {
@@ -63,18 +74,20 @@ def analyze(run: ChaosRun) -> CampaignResult:
         "operations_per_s": len(ends) / seconds,
         "operations_of_unknown_outcome": sum(operation.returned_ns is None for operation in operations),
         "reads_answered_locally": run.local_reads,
-        "followers_with_a_read_lease": run.lease_holders or 0,
+        "followers_with_a_read_lease": run.lease_holders,
         "revisions": run.revision,
         "events_of_watches": sum(len(trace.change_events) for trace in traces),
         "faults": run.fault_count,
-        "longest_gap_ms": _gap_ms(run),
+        "longest_gap_ms": longest_gap_ms(ends, run.start_ns, run.healing_ns),
+        "longest_healthy_stall_s": max((stall.healthy_s for stall in stalls), default=0.0),
+        "length_s": seconds,
+        "healthy_majority_s": majority.seconds,
+        "newest_formats_s": (run.healing_ns - (run.switched_ns or run.healing_ns)) / NS_PER_S,
         "load_of_the_machine": os.getloadavg()[0],
     }
+    if run.lease_lengths_ms:
+        figures |= {"shortest_lease_ms": min(run.lease_lengths_ms), "longest_lease_ms": max(run.lease_lengths_ms)}
     return CampaignResult(figures, [*problems, *void_reasons(run)], run.seed)
-
-
-def _gap_ms(run: ChaosRun) -> float:
-    return longest_gap_ms([item.returned_ns or 0 for item in run.operations], run.start_ns, run.healing_ns)
 
 
 _CONTEXT_NS = 5 * NS_PER_S
@@ -94,24 +107,22 @@ def _events_around(violation: ConsistencyViolation, events: Sequence[NemesisEven
 
 
 def void_reasons(run: ChaosRun) -> list[str]:
-    """Returns a message for each reason why the run proves too little, and fails as "void".
-
-    The minimums are counts, because a rate would judge the speed of the host instead of what the run has exercised.
-    """
+    """Returns a message for each reason why the run proves too little, and fails as "void"."""
     done: Counter[str] = Counter()
     for record in run.records:
         for (kind, outcome), count in record.outcomes.items():
             done[kind] += count if outcome == DONE else 0
     # Large commits are too expensive to be frequent. The check of progress requires one after the faults.
-    exempt = (*run.unsupported, scripts.LARGE)
-    reasons = [f"void: no {kind} succeeded" for kind, count in done.items() if not count and kind not in exempt]
+    reasons = [f"void: no {kind} succeeded" for kind, count in done.items() if not count and kind != scripts.LARGE]
     separate = (*hot_keys.KINDS, *collections.KINDS, *scripts.KINDS, feed.KIND, queued.KIND)
     mixed = done.total() - sum(done[kind] for kind in separate)
-    if mixed < _OPERATIONS_MIN:
-        reasons.append(f"void: only {mixed} operations")
-    if (gap_ms := _gap_ms(run)) > max(_GAP_MS_ALLOWED, _GAP_SHARE_MAX * (run.healing_ns - run.start_ns) / NS_PER_MS):
-        reasons.append(f"void: no operation succeeded for {gap_ms / 1_000:.0f} s")
-    if run.lease_holders is not None and not (run.lease_holders and run.local_reads):
+    majority = HealthyMajority(run.impairments, run.answers_ns, run.start_ns, run.healing_ns)
+    if mixed < (required := max(_OPERATIONS_MIN, round(_OPERATIONS_PER_S_MIN * majority.seconds))):
+        reasons.append(f"void: only {mixed} of the required {required} operations")
+    gap_s = max((stall.length_s for stall in majority.stalls(run.operations)), default=0.0)
+    if gap_s > max(_GAP_S_ALLOWED, _GAP_SHARE_MAX * (run.healing_ns - run.start_ns) / NS_PER_S):
+        reasons.append(f"void: an outage lasted {gap_s:.0f} s")
+    if not (run.lease_holders and run.local_reads):
         reasons.append("void: no follower answered reads under a read lease")
     if limited.KIND in done and not any(record.errors[Busy.code] for record in run.records):
         reasons.append("void: the limit refused no write")

@@ -86,7 +86,6 @@ class ClientProcessSpec(NamedTuple):
     """
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
-    has_collections: bool = False
 
 
 class ClientProcess:
@@ -158,10 +157,9 @@ class _ClientWorker:
             load.append(self._run_queued_writes(spec.first_id + _QUEUED_CLIENT))
         if kind is NativeOpTransport:
             load.append(self._run_client(_SENTINEL_CLIENT, SentinelTransport, spec.addresses, SentinelOp.generate))
-            if spec.has_collections:
-                redis = WrongPushes if spec.is_control else RedisTransport
-                load.append(CollectionLoad(self._record, self._stopping).run(redis, spec.addresses, self._generator))
-                load.append(self._run_scripts(spec.first_id + _SCRIPT_CLIENT))
+            redis = WrongPushes if spec.is_control else RedisTransport
+            load.append(CollectionLoad(self._record, self._stopping).run(redis, spec.addresses, self._generator))
+            load.append(self._run_scripts(spec.first_id + _SCRIPT_CLIENT))
         if issubclass(kind, AsyncClientTransport):
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))

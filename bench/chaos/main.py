@@ -10,11 +10,13 @@ the end all faults are undone: every member must serve again and have the same s
 watchers must catch up. The checkers treat VaultDB as a black box. A run with too few operations or faults is void, and
 fails. The record of a failed run is kept in build/chaos.
 
-The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
-members are also downgraded to it during the run. An even seed uses the current version with its newest formats, which
-read leases, Redis collections and large commits need. A multiple of four also requires tokens, and adds clients whose
-token has a low limit. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if
-this machine cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+The previous release creates the cluster, and two members still run it during the first fifth of the faults. They are
+then upgraded under load, and the cluster switches to the newest formats. Puts and linearizable reads must succeed
+whenever a majority is healthy.
+
+The seed determines the faults. A multiple of four also requires tokens, and adds clients whose token has a low limit.
+How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine cannot run
+it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ def main() -> int:
     chaos_run = run(60 * arguments.minutes, arguments.seed, faults, is_control=arguments.control)
     if arguments.control:
         messages = [violation.message for violation in violations(chaos_run)]
-        missed = controls.undetected_bugs(messages, has_collections=not chaos_run.unsupported)
+        missed = controls.undetected_bugs(messages, has_collections=True)
         print("\n".join(f"NOT FOUND: {bug}" for bug in missed) or "all planted violations were found")
         return 1 if missed else 0
     RECORDS_DIR.mkdir(parents=True, exist_ok=True)

@@ -12,12 +12,13 @@ keep serving; only a few steps may take out a majority. Each round of faults end
 from __future__ import annotations
 
 import random
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from bench.chaos import plan
 from bench.chaos.faults import ALL, FAULTS, LEADER, TWO, FaultScope
+from bench.chaos.progress import Impairment
 from bench.chaos.target import FaultableCluster
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
@@ -45,6 +46,9 @@ class ActiveFault(NamedTuple):
     nodes: frozenset[int]
     """The nodes that this fault takes out of service. The set is empty if they are expected to keep serving."""
     context: AbstractContextManager[str]
+    since_ns: int
+    impaired: frozenset[int]
+    """The nodes that are out of service or may stall."""
 
 
 class ChaosNemesis:
@@ -56,23 +60,47 @@ class ChaosNemesis:
         """
         self.events: list[NemesisEvent] = []
         """The faults and repairs so far, for timelines and reports."""
+        self.impairments: list[Impairment] = []
+        """The periods in which nodes could not be expected to serve. A fault is added when it is undone."""
         self._cluster = cluster
         kinds = [FAULTS[name].kind for name in (sorted(FAULTS) if faults is None else sorted(faults))]
         self._steps = plan.steps(seed, kinds, every_s)
+        self._next_step = next(self._steps)
+        self._scheduled_s = 0.0
+        """The part of the schedule that `run` has covered."""
         self._active_faults: list[ActiveFault] = []
         self._earlier_failures = {*cluster.unexpected_failures()}
 
     def run(self, seconds: float) -> None:
         """Injects and undoes faults on the seed's schedule for this many seconds. Some may still be in progress when it
-        returns.
+        returns. A further call continues the schedule.
         """
-        start_ns = monotonic_ns()
-        for step in self._steps:
-            if step.at_s >= seconds:
-                break
-            self._undo_until(start_ns + int(step.at_s * NS_PER_S))
-            self._inject(step)
-        self._undo_until(start_ns + int(seconds * NS_PER_S))
+        start_ns = monotonic_ns() - int(self._scheduled_s * NS_PER_S)
+        self._scheduled_s += seconds
+        while self._next_step.at_s < self._scheduled_s:
+            self._undo_until(start_ns + int(self._next_step.at_s * NS_PER_S))
+            self._inject(self._next_step)
+            self._next_step = next(self._steps)
+        self._undo_until(start_ns + int(self._scheduled_s * NS_PER_S))
+
+    def finish_faults(self) -> None:
+        """Lets the active faults and membership changes end, and starts no others. Raises TimeoutError."""
+        self._undo_until(max((active.until_ns for active in self._active_faults), default=0))
+        self.tend_while(lambda: ", ".join(f"node{node}" for node in self._cluster.changing), "members are changing")
+
+    def tend_while(self, obstacle: Callable[[], str], failure: str) -> None:
+        """Tends the cluster while `obstacle` returns a reason. Raises TimeoutError with the text `failure`."""
+        deadline_ns = deadline_after_ms(_HEAL_TIMEOUT_MS)
+        while reason := obstacle():
+            if ms_until(deadline_ns) < 0:
+                raise TimeoutError(f"{failure} after {_HEAL_TIMEOUT_MS} ms: {reason}")
+            sleep_ms(_POLL_MS)
+            self._tend()
+
+    def excuse(self, nodes: Collection[int], since_ns: int) -> None:
+        """Records that these nodes could not be expected to serve from `since_ns` until now."""
+        if nodes:
+            self.impairments.append(Impairment(frozenset(nodes), since_ns, monotonic_ns()))
 
     def heal(self) -> None:
         """Undoes all faults and starts every member. Raises TimeoutError if the members do not all serve, with the same
@@ -82,15 +110,10 @@ class ChaosNemesis:
             self._undo(self._active_faults[0])
         for node in sorted(self._cluster.members):
             self._cluster.revive(node)
-        self._log_event("all faults are undone")
-        deadline_ns = deadline_after_ms(_HEAL_TIMEOUT_MS)
-        while reason := self._cluster.unhealthy_reason():
-            if ms_until(deadline_ns) < 0:
-                raise TimeoutError(f"not all members serve after {_HEAL_TIMEOUT_MS} ms: {reason}")
-            sleep_ms(_POLL_MS)
-            self._tend()
+        self.log_event("all faults are undone")
+        self.tend_while(self._cluster.unhealthy_reason, "not all members serve")
         self._cluster.digests(within_ms=_HEAL_TIMEOUT_MS)
-        self._log_event("all members serve, with the same state")
+        self.log_event("all members serve, with the same state")
 
     def unexpected_failures(self) -> list[str]:
         """Returns a message for each failure since the start that no injected fault explains: processes that exited
@@ -99,8 +122,9 @@ class ChaosNemesis:
         return [failure for failure in self._cluster.unexpected_failures() if failure not in self._earlier_failures]
 
     def _tend(self) -> None:
+        self.excuse(self._cluster.members.intersection(self._cluster.changing), monotonic_ns())
         for text in self._cluster.tend():
-            self._log_event(text)
+            self.log_event(text)
 
     def _undo_until(self, at_ns: int) -> None:
         """Waits until `at_ns`, and meanwhile undoes each active fault when its scheduled duration is over."""
@@ -120,21 +144,23 @@ class ChaosNemesis:
         nodes = self._resolve(step, rng)
         victims = ", ".join(f"node{node}" for node in nodes) if len(nodes) < len(self._cluster.members) else ALL
         context = fault.inject(FaultScope(self._cluster, nodes, rng))
+        since_ns = monotonic_ns()
         try:
             description = context.__enter__()
         except (VaultError, OSError) as error:
-            self._log_event(f"{step.fault} of {victims} {NOT_INJECTED}: {error}")
+            self.log_event(f"{step.fault} of {victims} {NOT_INJECTED}: {error}")
             return
-        self._log_event(f"{victims}: {description} ({step.fault}, {step.lasts_s:.1f} s)")
+        self.log_event(f"{victims}: {description} ({step.fault}, {step.lasts_s:.1f} s)")
         affected = frozenset(nodes if fault.disables_nodes else ())
-        self._active_faults.append(
-            ActiveFault(deadline_after_ms(step.lasts_s * 1000), victims, step.fault, affected, context)
-        )
+        impaired = frozenset(nodes) if fault.may_stall_nodes else affected
+        until_ns = deadline_after_ms(step.lasts_s * 1000)
+        self._active_faults.append(ActiveFault(until_ns, victims, step.fault, affected, context, since_ns, impaired))
 
     def _undo(self, active: ActiveFault) -> None:
         self._active_faults.remove(active)
         active.context.__exit__(None, None, None)
-        self._log_event(f"{active.victims}: {active.name} is over")
+        self.excuse(active.impaired, active.since_ns)
+        self.log_event(f"{active.victims}: {active.name} is over")
 
     def _resolve(self, step: plan.FaultStep, rng: random.Random) -> list[int]:
         """Chooses the nodes that a scheduled fault hits, by resolving its target, such as "the leader", in the current
@@ -159,5 +185,5 @@ class ChaosNemesis:
                 break
         return sorted(chosen)
 
-    def _log_event(self, text: str) -> None:
+    def log_event(self, text: str) -> None:
         self.events.append(NemesisEvent(monotonic_ns(), text))

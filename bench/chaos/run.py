@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -14,16 +14,17 @@ from bench.chaos.clients import ClientProcess, ClientProcessSpec
 from bench.chaos.cluster import MachineAddress, OperatedCluster
 from bench.chaos.controls import drop_watch_event
 from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
+from bench.chaos.progress import Impairment
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
 from bench.chaos.workload import collections, limited, scripts
 from bench.chaos.workload.base import WorkloadState
-from bench.chaos.workload.mix import NEED_NEWEST_FORMATS
 from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import PutOp
 from bench.checkers.history import RecordedOp
 from bench.checkers.queues import QueueContents
 from bench.checkers.watches import WatchTrace
+from bench.harness.machines import MEMBERS
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
 
@@ -32,6 +33,10 @@ _RATE = 300.0
 """The operations per second that all clients together start, if the cluster keeps up."""
 _CLIENTS = 8
 """The number of clients per transport."""
+_OLD_FORMATS_SHARE = 0.2
+"""The share of the faults' schedule that comes before the switch to the newest formats."""
+_OLD_MEMBERS = 2
+"""The number of members that run the previous release until the switch."""
 _PROBE_CLIENT, _NEMESIS_CLIENT, _PROGRESS_CLIENT = 900, 901, 902
 """The client ids in the recorded history for the final check of the healed cluster, for the writes that the fault
 injector (nemesis) makes itself, and for the scripts that must make progress in the healed cluster.
@@ -60,16 +65,19 @@ class ChaosRun:
     events: Sequence[NemesisEvent] = ()
     problems: list[str] = field(default_factory=list)
     """Problems that were found during the run."""
-    unsupported: Collection[str] = ()
-    """The kinds of requests that this cluster must refuse, because they need newer data formats than it uses."""
+    impairments: Sequence[Impairment] = ()
+    answers_ns: Mapping[int, Sequence[int]] = field(default_factory=dict)
+    """The times at which each node was seen running."""
+    switched_ns: int | None = None
+    """The time from which the cluster used the newest formats, or None if it never did."""
     queues: dict[str, QueueContents] = field(default_factory=dict)
     """The final state of the Redis collections that served as queues."""
     local_reads: int = 0
     """The number of linearizable reads that nodes answered without asking the leader."""
-    lease_holders: int | None = None
-    """The number of followers that were seen with a read lease, or None if the cluster uses the data formats of an
-    earlier release, which do not support read leases.
-    """
+    lease_holders: int = 0
+    """The number of followers that were seen with a read lease after the switch to the newest formats."""
+    lease_lengths_ms: Collection[float] = ()
+    """The lengths of read leases that the nodes reported."""
 
     @property
     def operations(self) -> list[RecordedOp]:
@@ -126,22 +134,25 @@ def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_
     clients to test that the checkers find them.
     """
     transports = VAULTDB_TRANSPORTS
-    with OperatedCluster(is_new=seed % 2 == 0, has_tokens=seed % 4 == 0) as cluster, ExitStack() as stack:
+    old_members = random.Random(seed).sample(range(MEMBERS), _OLD_MEMBERS)
+    with OperatedCluster(old_members=old_members, has_tokens=seed % 4 == 0) as cluster, ExitStack() as stack:
         limited_token = limited.create_token(cluster) if cluster.token else ""
         token_revisions = cluster.digests()["revision"] if limited_token else 0  # Now every member knows the token.
-        chaos_run = ChaosRun(seed, monotonic_ns(), unsupported=() if cluster.is_new else NEED_NEWEST_FORMATS)
+        chaos_run = ChaosRun(seed, monotonic_ns(), answers_ns=cluster.answers_ns)
         nemesis = ChaosNemesis(cluster, seed, faults=faults)
-        chaos_run.events = nemesis.events
+        chaos_run.events, chaos_run.impairments = nemesis.events, nemesis.impairments
         processes = []
         with cluster.on_client_host():
             for number, transport in enumerate(transports):
                 addresses, rate = list(cluster.addresses().values()), _RATE / len(transports)
                 spec = ClientProcessSpec(
                     transport, 100 * number, _CLIENTS, rate, seed + number, addresses, limited_token, is_control
-                )._replace(has_collections=cluster.is_new)
+                )
                 processes.append(ClientProcess(spec))
                 stack.callback(processes[-1].close)
-        nemesis.run(seconds)
+        nemesis.excuse(cluster.members, chaos_run.start_ns)  # The clients need some seconds to start.
+        with cluster.sampling():
+            _inject_and_upgrade(chaos_run, cluster, nemesis, seconds)
         chaos_run.healing_ns, chaos_run.silent_revisions = monotonic_ns(), token_revisions + cluster.retention_changes
         _for_each_process(chaos_run, processes, ClientProcess.stop)
         try:
@@ -155,11 +166,10 @@ def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_
         chaos_run.records.append(probe)
         chaos_run.problems += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
         try:
-            if cluster.is_new:
-                chaos_run.silent_revisions += 1  # The script's source is stored once.
-                with cluster.on_client_host():
-                    chaos_run.problems += asyncio.run(_check_progress(addresses, probe))
-                    chaos_run.queues = asyncio.run(_read_queues(addresses[0]))
+            chaos_run.silent_revisions += 1  # The script's source is stored once.
+            with cluster.on_client_host():
+                chaos_run.problems += asyncio.run(_check_progress(addresses, probe))
+                chaos_run.queues = asyncio.run(_read_queues(addresses[0]))
             state = cluster.digests()
         except TimeoutError as error:
             chaos_run.problems.append(str(error))
@@ -170,10 +180,32 @@ def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_
         if chaos_run.queues:
             chaos_run.problems += cluster.page_faults()
         chaos_run.local_reads = cluster.local_reads
-        chaos_run.lease_holders = len(cluster.lease_holders) if cluster.is_new else None
+        chaos_run.lease_holders = len(cluster.lease_holders)
+        chaos_run.lease_lengths_ms = cluster.lease_lengths_ms
     if is_control:
         drop_watch_event(next(record for record in chaos_run.records if record.transport == "client"))
     return chaos_run
+
+
+def _inject_and_upgrade(chaos_run: ChaosRun, cluster: OperatedCluster, nemesis: ChaosNemesis, seconds: float) -> None:
+    """Injects faults into a cluster of two releases, completes its upgrade under load, and injects the other faults.
+
+    The schedule pauses for the upgrade, which needs all members. If that is slow, the run is extended, so that most of
+    it still uses the newest formats.
+    """
+    nemesis.run(_OLD_FORMATS_SHARE * seconds)
+    try:
+        nemesis.finish_faults()
+        since_ns = monotonic_ns()
+        nemesis.excuse(cluster.upgrade_members(), since_ns)
+        nemesis.log_event("all members run the current code")
+        nemesis.tend_while(cluster.switch_formats, "the newest formats are not in use")
+    except TimeoutError as error:
+        chaos_run.problems.append(f"not upgraded: {error}")
+        return
+    chaos_run.switched_ns = monotonic_ns()
+    nemesis.log_event("the cluster uses the newest formats")
+    nemesis.run(max((1 - _OLD_FORMATS_SHARE) * seconds, (chaos_run.switched_ns - chaos_run.start_ns) / NS_PER_S))
 
 
 def _for_each_process(

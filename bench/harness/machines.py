@@ -30,7 +30,9 @@ MEMBERS = 5
 SPARES = 2
 """The default number of hosts without a node, for clusters that grow."""
 RELEASED = "d98ede6"
-"""The commit of a released version, for upgrades and downgrades."""
+"""The commit of release 0.1.0, for upgrades and downgrades that span all releases."""
+PREVIOUS_RELEASE = "b81f62f7"
+"""The commit of the latest release, from which every chaos run upgrades."""
 DISK_BYTES = 192 * MIB
 _NO_RESTART_CODES = {2, ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG}
 """Exit codes after which packaging/vaultdb.service does not restart a node."""
@@ -44,8 +46,9 @@ def missing_requirement() -> str | None:
     """Return the reason why this machine cannot run a MachineCluster and its faults, or None if it can."""
     if not Path("/proc/self/ns/time").exists():
         return "no time namespaces here"
-    if subprocess.run(["git", "cat-file", "-e", f"{RELEASED}^{{commit}}"], cwd=ROOT, capture_output=True).returncode:
-        return f"this repository does not have the commit {RELEASED}"
+    for commit in (RELEASED, PREVIOUS_RELEASE):
+        if subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, capture_output=True).returncode:
+            return f"this repository does not have the commit {commit}"
     return isolation.missing_requirement("strace", "cc") or network.missing_requirement()
 
 
@@ -106,14 +109,14 @@ class MachineCluster(deployment.Deployment):
             for node, found in ports.items()
         }
 
-    def released(self) -> Path:
-        """Return the path of a checkout of RELEASED, extracting it on first use.
+    def previous_release(self) -> Path:
+        """Return the path of a checkout of PREVIOUS_RELEASE, extracting it on first use.
 
         Raises CalledProcessError if this repository does not have the commit.
         """
-        program = self.directory / RELEASED
+        program = self.directory / PREVIOUS_RELEASE
         if not program.exists():
-            self.install_release(RELEASED, ())
+            self.install_release(PREVIOUS_RELEASE, ())
         return program
 
     # Inspecting nodes that may be in any state.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from bench.harness.machines import PREVIOUS_RELEASE
 from tests.released import formats, state
 from tests.released.releases import RELEASES
 from vaultdb.versions import NEWEST
@@ -38,6 +39,11 @@ def test_every_version_has_its_line() -> None:
     text = PAGE.read_text(encoding="utf-8")
     with_commit = set(re.findall(r"^\| (\d[\d.]+) \| `[0-9a-f]{7}`", text, re.MULTILINE))
     assert {lines[line] for line in released} <= with_commit, "these were released: name the commit"
+
+
+def test_chaos_runs_upgrade_from_the_latest_release() -> None:
+    latest = max(RELEASES, key=lambda release: [*map(int, state.expected(release)["version"].split("."))])
+    assert latest.name == PREVIOUS_RELEASE
 
 
 def test_a_new_version_of_a_shared_format_is_one_that_can_be_switched_on() -> None:

@@ -18,6 +18,7 @@ from bench.chaos.faults import FAULTS, FaultScope
 from bench.chaos.nemesis import ChaosNemesis
 from bench.harness.machines import MEMBERS, missing_requirement
 from tests.processes import wait_until
+from vaultdb import __version__
 from vaultdb.errors import ExitCode, Unavailable, Unknown
 from vaultdb.runtime.clock import wall_ms
 
@@ -285,8 +286,8 @@ def test_other_release(cluster: OperatedCluster) -> None:
         return seen["version"] if seen and seen["ready"] else ""
 
     with hit(cluster, "other-release", 1):
-        wait_until(lambda: version() == "0.1.0", "the released version serves", PATIENCE_S)
-    wait_until(lambda: version() not in ("", "0.1.0"), "this version serves", PATIENCE_S)
+        wait_until(lambda: version() not in ("", __version__), "the released version serves", PATIENCE_S)
+    wait_until(lambda: version() == __version__, "this version serves", PATIENCE_S)
 
 
 def test_compaction(cluster: OperatedCluster) -> None:
@@ -303,20 +304,17 @@ def test_compaction(cluster: OperatedCluster) -> None:
 
 
 def test_changed_retention(cluster: OperatedCluster) -> None:
-    """A cluster that can still be downgraded to the released version does not support retention rules, but a new
-    cluster does. With this seed, the fault sets a rule.
-    """
-    with pytest.raises(Unavailable, match="no rules"), hit(cluster, "changed-retention", 0):
-        pass
-    with OperatedCluster(is_new=True) as new:
+    """With this seed, the fault sets a rule."""
 
-        def has_rule() -> bool:
-            with contextlib.suppress(Unavailable, Unknown), hit(new, "changed-retention", 0, seed=2):
-                return bool(new.request(0, "GET", "/retention").json.get("rules"))
-            return False
+    def has_rule() -> bool:
+        with contextlib.suppress(Unavailable, Unknown), hit(cluster, "changed-retention", 0, seed=2):
+            return bool(cluster.request(0, "GET", "/retention").json.get("rules"))
+        return False
 
-        wait_until(has_rule, "a rule", PATIENCE_S)
-        assert new.retention_changes > 0
+    for rule in cluster.request(0, "GET", "/retention").json["rules"]:  # Earlier tests may have set some.
+        cluster.request(0, "DELETE", f"/retention?prefix={rule['prefix']}")
+    wait_until(has_rule, "a rule", PATIENCE_S)
+    assert cluster.retention_changes > 0
 
 
 def consensus_of(cluster: OperatedCluster, node: int) -> dict[str, Any]:

@@ -39,7 +39,7 @@ def bridge(scope: FaultScope) -> Iterator[str]:
         yield f"no packets from and to the others but node{middle}"
 
 
-@fault(LEADER, FOLLOWER, TWO, ALL, lasts_s=(1.0, 10.0), disables_nodes=False)
+@fault(LEADER, FOLLOWER, TWO, ALL, lasts_s=(1.0, 10.0), disables_nodes=False, may_stall_nodes=True)
 def lost_packets(scope: FaultScope) -> Iterator[str]:
     percent = scope.rng.choice((2, 10, 30))
     links = {link for node in scope.nodes for link in _between([node], scope.cluster.members - {node})}

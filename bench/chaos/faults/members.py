@@ -7,11 +7,10 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
-from pathlib import Path
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, FaultScope, fault
 from bench.harness.builds import PROGRAM
-from bench.harness.machines import RELEASED
+from bench.harness.machines import PREVIOUS_RELEASE
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB
 
@@ -66,15 +65,15 @@ def grown_cluster(scope: FaultScope) -> Iterator[str]:
 
 @fault(LEADER, FOLLOWER, lasts_s=(2.0, 10.0))
 def other_release(scope: FaultScope) -> Iterator[str]:
-    """Restarts a member with an earlier release, and restarts it with the current code when the fault ends."""
-    if scope.vaultdb.is_new:
-        raise Unavailable("a new cluster uses formats that the released version does not know")
-    program = scope.vaultdb.released()
+    """Restarts a member with the previous release, and restarts it with the current code when the fault ends."""
+    if scope.vaultdb.is_switched:
+        raise Unavailable("the cluster has switched to the newest formats")
+    program = scope.vaultdb.previous_release()
     for node in scope.nodes:
-        _restart_with(scope, node, program)
-    yield f"restarts with {RELEASED}"
+        scope.vaultdb.restart_with(node, program)
+    yield f"restarts with {PREVIOUS_RELEASE}"
     for node in scope.nodes:
-        _restart_with(scope, node, PROGRAM)
+        scope.vaultdb.restart_with(node, PROGRAM)
 
 
 @fault(ALL, lasts_s=(0.0, 0.0), disables_nodes=False)
@@ -83,8 +82,6 @@ def changed_retention(scope: FaultScope) -> Iterator[str]:
     that a new rule covers, or discard the history that is no longer retained.
     """
     cluster = scope.vaultdb
-    if not cluster.is_new:
-        raise Unavailable("the formats of the released version have no rules")
     target = f"/retention?prefix={scope.rng.choice(_RETENTION_PREFIXES)}"
     method, limits = scope.rng.choice(_RETENTION_REQUESTS)
     cluster.retention_changes += 1
@@ -99,12 +96,6 @@ def compaction(scope: FaultScope) -> Iterator[str]:
     """
     reply = scope.vaultdb.request(scope.nodes[0], "POST", "/compact", timeout_s=_REQUEST_TIMEOUT_S)
     yield f"POST /compact is answered with {reply.status}"
-
-
-def _restart_with(scope: FaultScope, node: int, program: Path) -> None:
-    scope.vaultdb.stop_service(node)
-    scope.vaultdb.install(node, program)
-    scope.vaultdb.run(node)
 
 
 @fault(FOLLOWER, lasts_s=(1.0, 4.0))

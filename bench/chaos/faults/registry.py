@@ -54,18 +54,20 @@ class RegisteredFault(NamedTuple):
     inject: Inject
     disables_nodes: bool
     """Whether the affected nodes count as unhealthy while the fault lasts."""
+    may_stall_nodes: bool
+    """Whether the affected nodes may make no progress, even if the fault does not disable them."""
 
 
 FAULTS: dict[str, RegisteredFault] = {}
 
 
 def fault(
-    *targets: str, lasts_s: tuple[float, float], disables_nodes: bool = True
+    *targets: str, lasts_s: tuple[float, float], disables_nodes: bool = True, may_stall_nodes: bool = False
 ) -> Callable[[Callable[[FaultScope], Iterator[str]]], Inject]:
     def register(function: Callable[[FaultScope], Iterator[str]]) -> Inject:
         name = function.__name__.replace("_", "-")
         inject = contextmanager(function)
-        FAULTS[name] = RegisteredFault(FaultKind(name, targets, lasts_s), inject, disables_nodes)
+        FAULTS[name] = RegisteredFault(FaultKind(name, targets, lasts_s), inject, disables_nodes, may_stall_nodes)
         return inject
 
     return register

@@ -49,16 +49,6 @@ OPERATIONS = (
     WeightedOp(historical.DiffOp.generate, 2, transports=historical.TRANSPORTS),
 )
 
-NEED_NEWEST_FORMATS = (
-    "Withdraw",
-    "Append",
-    "Consume",
-    "Order",
-)
-"""The operations that need the newest data formats. A cluster that was created by an earlier release must refuse
-them.
-"""
-
 _LEASE_REQUEST_CHANCE = 0.5
 
 

@@ -22,7 +22,7 @@ def _require_cluster_support() -> None:
         pytest.skip(f"NOT TESTED: {reason}")
 
 
-@pytest.mark.parametrize("seed", [1, 2], ids=["released formats", "newest formats"])
+@pytest.mark.parametrize("seed", [1, 4], ids=["without tokens", "with tokens"])
 def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor, seed: int) -> None:
     """Planted bugs: see bench/chaos/controls.py."""
     # A run moves its thread into another mount namespace, whose mounts RocksDB's older threads would not see.
@@ -32,4 +32,6 @@ def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fres
     done = [record.transport for record in chaos_run.records if any(outcome == DONE for _, outcome in record.outcomes)]
     assert "probe" in done
     assert len(done) > 1, "clients were served while something was wrong"
-    assert chaos_run.events
+    assert chaos_run.fault_count
+    assert chaos_run.switched_ns is not None
+    assert chaos_run.healing_ns - chaos_run.switched_ns > chaos_run.switched_ns - chaos_run.start_ns
