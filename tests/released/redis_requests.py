@@ -463,6 +463,8 @@ XSETID stream 9-9
 FAMILIES = (STRINGS, BITMAPS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS, LISTS, SETS, SORTED_SETS, STREAMS)
 HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
 """Matches the VaultDB version and the connection id in the reply to HELLO."""
+INFO = r"(?<=^\$)\d+|(?<=vaultdb_version:)[^\r]*|(?:(?<=tcp_port:)|(?<=process_id:)|(?<=_usec:)|(?<=_seconds:))\d+"
+"""Matches the parts of the reply to INFO that differ from run to run."""
 
 
 def of_redis(connection: str) -> list[Document]:
@@ -476,7 +478,7 @@ def of_redis(connection: str) -> list[Document]:
         ),
         exchange("TIME", connection, random_part=NUMBER),
         exchange("CLIENT ID", connection, random_part=NUMBER),
-        exchange("INFO server", connection, random_part=r"(?<=^\$)\d+|(?<=vaultdb_version:)[^\r]*|(?<=tcp_port:)\d+"),
+        exchange("INFO server", connection, random_part=INFO),
         exchange("FLUSHDB", connection),
         exchange("RANDOMKEY", connection),
         exchange("SET only 1", connection),
