@@ -84,9 +84,8 @@ class ChaosNemesis:
         self._undo_until(start_ns + int(self._scheduled_s * NS_PER_S))
 
     def finish_faults(self) -> None:
-        """Lets the active faults and membership changes end, and starts no others. Raises TimeoutError."""
+        """Lets the active faults run out, and starts no others."""
         self._undo_until(max((active.until_ns for active in self._active_faults), default=0))
-        self.tend_while(lambda: ", ".join(f"node{node}" for node in self._cluster.changing), "members are changing")
 
     def tend_while(self, obstacle: Callable[[], str], failure: str) -> None:
         """Tends the cluster while `obstacle` returns a reason. Raises TimeoutError with the text `failure`."""

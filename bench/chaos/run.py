@@ -194,11 +194,11 @@ def _inject_and_upgrade(chaos_run: ChaosRun, cluster: OperatedCluster, nemesis: 
     it still uses the newest formats.
     """
     nemesis.run(_OLD_FORMATS_SHARE * seconds)
+    nemesis.finish_faults()
+    since_ns = monotonic_ns()
+    nemesis.excuse(cluster.upgrade_members(), since_ns)
+    nemesis.log_event("all members run the current code")
     try:
-        nemesis.finish_faults()
-        since_ns = monotonic_ns()
-        nemesis.excuse(cluster.upgrade_members(), since_ns)
-        nemesis.log_event("all members run the current code")
         nemesis.tend_while(cluster.switch_formats, "the newest formats are not in use")
     except TimeoutError as error:
         chaos_run.problems.append(f"not upgraded: {error}")
