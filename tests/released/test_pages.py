@@ -24,7 +24,7 @@ def distinct_pages(kind: str) -> list[tuple[Path, str]]:
         if (release / PAGES).exists():
             for page, recorded in read(release, PAGES).items():
                 if examples := [example | {"line": 0} for example in recorded[kind]]:
-                    found.setdefault(repr((page, examples)), (release, page))
+                    found.setdefault(repr(examples), (release, page))
     return list(found.values())
 
 
