@@ -117,6 +117,7 @@ PEER_ITEMS: tuple[peers.PeerItem, ...] = (
     raft.Append(0, 1, 2, 3, 2, 3, [raft.Entry(2, 4, 1, b"payload"), raft.Entry(2, 5, 0, b"")]),
     raft.AppendResponse(1, 0, 2, False, 3, 2, 1),
     raft.Heartbeat(0, 1, 2, 3, 9, 1_000_000),
+    raft.LongLeaseHeartbeat(0, 1, 2, 3, 9, 1_000_000, 232_000),
     raft.HeartbeatResponse(1, 0, 2, 9, 0),
     raft.ReadIndex(1, 0, 2, 1 << 62),
     raft.ReadIndexResponse(0, 1, 2, 1 << 62, 5),

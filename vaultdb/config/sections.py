@@ -117,11 +117,18 @@ class RaftSettings:
     """
     lease_promise_ms: Ms = 90
     """How long followers promise not to vote for another node while reads are being served. This can delay failover by
-    the same amount. Before you lower `election_timeout_min_ms` below this value, restart all nodes with a shorter
-    promise.
+    the same amount.
     """
-    # The leader sends three heartbeats in each such period. The order of those changes matters because a restarted node
-    # withholds its vote only for election_timeout_min_ms.
+    lease_promise_max_ms: Ms = 300
+    """The length up to which those promises grow while a busy machine delays their renewal. They never grow beyond
+    `election_timeout_min_ms`, and do not grow at all if this is at most `lease_promise_ms`. Before you lower
+    `election_timeout_min_ms` below either value, restart all nodes with shorter promises.
+    """
+    # The order of those changes matters because a restarted node withholds its vote only for election_timeout_min_ms.
+    queued_collect_ms: Annotated[int, Field(ge=1, le=1000)] = 10
+    """How long the leader collects writes with `ack=queued` before it replicates them. A longer time makes these writes
+    cheaper, but they become visible later, and a crash can lose more of them.
+    """
 
     @model_validator(mode="after")
     def _times_fit(self) -> Self:

@@ -149,7 +149,15 @@ class Components:
         raft, peers, settings = self.raft, self.peers, node.config.api
         self.replies = ApiReplies(interfaces.api)
         self.write_latencies = WriteLatencies(interfaces.clock, settings.request_timeout_ms)
-        self.router = ProposalRouter(node.id, raft, peers, self.replies, self.write_latencies, settings.leader_wait_ms)
+        self.router = ProposalRouter(
+            node.id,
+            raft,
+            peers,
+            self.replies,
+            self.write_latencies,
+            settings.leader_wait_ms,
+            node.config.raft.queued_collect_ms,
+        )
         log_time = LogTime(newest_command(self.log, self.log.base_index, raft.last_index))
         self.proposer = Proposer(
             raft, self.router, log_time, self.availability, self.disk_space, self.admission, self.time, interfaces.clock

@@ -318,6 +318,7 @@ def raft_config(node: NodeConfig) -> RaftConfig:
         election_ticks_max=ticks(settings.election_timeout_max_ms),
         unreachable_ticks_max=ticks(settings.unreachable_delay_max_ms),
         promise_ticks=promise_ticks,
+        promise_ticks_max=ticks(settings.lease_promise_max_ms),
         lease_us=lease_us_max(promise_ticks, settings.tick_ms * 1_000) if settings.leases else 0,
         bound_at_start=True,
         hurries_commits=False,

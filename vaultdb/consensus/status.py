@@ -31,7 +31,11 @@ def consensus_status(parts: Components) -> dict[str, Any]:
         peer: (parts.time.now_ns - since_ns) // NS_PER_MS for peer, since_ns in parts.disconnected_ns.items()
     }
     return _raft_status(parts.raft, parts.log, parts.storage) | {
-        "read_lease": {"held": parts.lease.is_held, "holders": parts.raft.lease_holders},
+        "read_lease": {
+            "held": parts.lease.is_held,
+            "holders": parts.raft.lease_holders,
+            "lease_ms": parts.raft.lease_us // 1_000 or None,
+        },
         "disk_free_bytes": parts.disk_space.free_bytes,
         "disk_full": parts.disk_space.is_full,
         "sync": parts.disk_speed.stats(),

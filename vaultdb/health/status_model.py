@@ -169,6 +169,7 @@ class ReadLease(_Part):
 
     held: StrictBool = _field("Whether the node serves linearizable reads without asking another node.", ...)
     holders: tuple[Count, ...] = _field("On the leader, the ids of the other nodes that hold a lease.", ())
+    lease_ms: Count | None = _field("On the leader, the current length of leases, if any are in use.", None)
 
 
 class SyncLatency(_Part):

@@ -8,6 +8,7 @@ replication.py, progress.py  log replication, and the leader's record of each pe
 log.py                       the log, with recent entries in memory
 reads.py                     ReadIndex, and the leader's lease
 read_leases.py               read leases for followers and learners
+lease_length.py              the length of leases, which grows while renewals are late
 membership.py, changes.py    memberships, and when they may change
 quorum.py                    majorities
 """

@@ -77,9 +77,13 @@ class ElectionTimer:
         self._span = self._config.unreachable_ticks_max
         self.reset()
 
-    def promise(self) -> None:
-        """Grant the leader a lease: this node will not vote for any other node during the next `bound_ticks` ticks."""
-        self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
+    def promise(self, lease_us: int = 0) -> int:
+        """Promise to vote for no other node during a lease of about `lease_us`, and return for how many µs the leader
+        may rely on that. An earlier promise that lasts longer remains in force.
+        """
+        ticks, promised_us = self._config.promise_for(lease_us)
+        self._promised_ticks = max(self._promised_ticks, ticks)
+        return promised_us
 
     def won(self) -> None:
         """Record that this node has become the leader. This resets the delay after split votes, and ends any lease that

@@ -123,12 +123,17 @@ class Heartbeat(Record, frozen=True, tag=4):
     lease_from_us: int
 
 
+class LongLeaseHeartbeat(Heartbeat, frozen=True, tag=13):
+    """A heartbeat that asks for a lease of `lease_us`, which is longer than usual (lease_length.py)."""
+
+    lease_us: int
+
+
 class HeartbeatResponse(Record, frozen=True, tag=5):
     """The response to a Heartbeat. It repeats the heartbeat's number, `round`.
 
-    A nonzero `lease_until_us` grants the leader a lease: the follower will not vote for another node for
-    `RaftConfig.bound_ticks` ticks, unless this leader hands over. The leader may rely on that until `lease_until_us` on
-    its own clock.
+    A nonzero `lease_until_us` grants the leader a lease: the follower will not vote for another node for some time,
+    unless this leader hands over. The leader may rely on that until `lease_until_us` on its own clock.
     """
 
     src: NodeId
@@ -236,6 +241,7 @@ Message = (
     | LeaseRequest
     | LeaseGrant
     | LeaseConfirmation
+    | LongLeaseHeartbeat
 )
 
 KINDS: tuple[type[Message], ...] = get_args(Message)

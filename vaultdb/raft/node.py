@@ -278,6 +278,10 @@ class RaftNode:
         self._protocol.wants_lease, self._protocol.confirms_on_receipt = is_wanted, confirm_on_receipt
         self._protocol.wants_read_lease = is_wanted and as_follower
 
+    def vary_leases(self, may_vary: bool) -> None:
+        """Set whether this node, as the leader, may ask for longer leases. All peers must understand such requests."""
+        self._protocol.varies_leases = may_vary
+
     def take_lease(self) -> LeaseUpdate:
         """Return the state of the lease under which this node may serve reads by itself, whether as the leader or as
         the holder of a read lease. The result includes the log entries that are new since the last call.
@@ -454,6 +458,12 @@ class RaftNode:
         """The peers whose read leases have not ended. The list is empty on other nodes than the leader."""
         replication = self._protocol.replication
         return [] if replication is None else sorted(replication.grants.open)
+
+    @property
+    def lease_us(self) -> int:
+        """The length of the leases for which this leader is asking, or 0 if it is asking for none."""
+        replication = self._protocol.replication
+        return replication.lease_length.lease_us if replication is not None and replication.is_leasing else 0
 
     @property
     def lease_lapses(self) -> int:

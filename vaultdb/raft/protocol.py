@@ -30,6 +30,7 @@ from vaultdb.raft.messages import (
     LeaseConfirmation,
     LeaseGrant,
     LeaseRequest,
+    LongLeaseHeartbeat,
     Message,
     NodeId,
     ReadIndex,
@@ -93,7 +94,7 @@ class Protocol:
         self._heartbeat_waits = False
         self.forwarded_reads = ForwardedReads(config.election_ticks_max)
         self.held = HeldLease()
-        self.wants_lease = self.wants_read_lease = self.confirms_on_receipt = False
+        self.wants_lease = self.wants_read_lease = self.confirms_on_receipt = self.varies_leases = False
         self.lease_lapses = 0
         self._lease_index: int | None = None
         """The log index that `take_lease` last returned, or None if this node had no lease at that call or has changed
@@ -247,9 +248,10 @@ class Protocol:
             self._heartbeat_waits = False
             if self.wants_lease:
                 self.rounds.keep_lease()
-            self.replication.set_leasing(self.rounds.wants_lease and self.config.lease_us > 0)
+            is_leasing = self.rounds.wants_lease and self.config.lease_us > 0
+            self.replication.set_leasing(is_leasing, may_vary=self.varies_leases)
             self.rounds.heartbeat_sent()
-            lease_from_us = self.now_us if self.replication.is_leasing else 0
+            lease_from_us = self.now_us if is_leasing else 0
             self.outbox += self.replication.heartbeats(self.rounds.running_number, lease_from_us)
 
     def _answer_reads(self, index: int, reads: Sequence[PendingRead]) -> None:
@@ -267,7 +269,11 @@ class Protocol:
         """
         self.now_us = now_us
         replication = self.replication
-        if replication is not None and 0 < replication.grants.next_end_us <= now_us:
+        if replication is None:
+            return
+        if replication.is_leasing:
+            replication.lease_length.record_promise(replication.promised_us, now_us)
+        if 0 < replication.grants.next_end_us <= now_us:
             self.lease_lapses += replication.grants.expire(now_us, replication.quorum_index)
             replication.maybe_commit()
             self._continue_transfer()
@@ -279,9 +285,11 @@ class Protocol:
         replication = self.replication
         if replication is None:
             until_us = self.held.until_us
-        else:
+        elif replication.is_leasing:
             # The lease of a sole voter is unlimited.
-            until_us = min(self.lease_until_us, self.now_us + self.config.lease_us) if replication.is_leasing else 0
+            until_us = min(self.lease_until_us, self.now_us + replication.lease_length.lease_us)
+        else:
+            until_us = 0
         if until_us <= self.now_us:
             self._lease_index = None
             return NO_LEASE
@@ -393,7 +401,7 @@ class Protocol:
         if self.role is Role.LEADER:
             self.timer.reset()
         if self.replication is not None and self.replication.grants.open:
-            self.timer.promise()
+            self.timer.promise(self.replication.lease_length.longest_us)
         self.role, self.leader = role, leader
         self._handlers, self.has_new_state = HANDLERS[role], True
         self.held, self._lease_index = HeldLease(), None
@@ -560,9 +568,9 @@ class Protocol:
         lease_until_us = 0
         # A promise must survive a restart, and a node with an empty log could not know that it had given one.
         if heartbeat.lease_from_us and self.config.lease_us and log.stable_index > 0:
-            self.timer.promise()
+            asked_us = heartbeat.lease_us if isinstance(heartbeat, LongLeaseHeartbeat) else 0
             # Use this node's settings, which bind it. The leader's may differ while the configuration is being changed.
-            lease_until_us = heartbeat.lease_from_us + self.config.lease_us
+            lease_until_us = heartbeat.lease_from_us + self.timer.promise(asked_us)
         self.held.heartbeat_us = heartbeat.lease_from_us if lease_until_us else 0
         self.outbox.append(HeartbeatResponse(self.id, heartbeat.src, self.term, heartbeat.round, lease_until_us))
 
@@ -641,6 +649,7 @@ _CAMPAIGNING: dict[type[Message], Handler] = {
     VoteResponse: Protocol.on_vote_response,
     Append: Protocol.on_append,
     Heartbeat: Protocol.on_heartbeat,
+    LongLeaseHeartbeat: Protocol.on_heartbeat,
     InstallSnapshot: Protocol.on_install_snapshot,
 }
 
@@ -649,6 +658,7 @@ HANDLERS: dict[Role, dict[type[Message], Handler]] = {
         VoteRequest: Protocol.on_vote_request,
         Append: Protocol.on_append,
         Heartbeat: Protocol.on_heartbeat,
+        LongLeaseHeartbeat: Protocol.on_heartbeat,
         InstallSnapshot: Protocol.on_install_snapshot,
         ReadIndexResponse: Protocol.on_read_index_response,
         TimeoutNow: Protocol.on_timeout_now,
@@ -665,6 +675,7 @@ HANDLERS: dict[Role, dict[type[Message], Handler]] = {
         LeaseConfirmation: Protocol.on_lease_confirmation,
         Append: Protocol.on_second_leader,
         Heartbeat: Protocol.on_second_leader,
+        LongLeaseHeartbeat: Protocol.on_second_leader,
         InstallSnapshot: Protocol.on_second_leader,
     },
 }

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
+from vaultdb.raft.lease_length import LeaseLength
 from vaultdb.raft.log import RaftLog
 from vaultdb.raft.messages import Entry, LeaseConfirmation, LeaseGrant, LeaseRequest, NodeId
 from vaultdb.raft.progress import Progress, ProgressState
@@ -27,16 +28,16 @@ from vaultdb.raft.quorum import UNLIMITED
 from vaultdb.raft.state import CLOCK_DRIFT_PERCENT, RaftConfig
 
 ROUND_TRIPS_PER_LEASE = 8
-"""A node gets a read lease only if a lease lasts at least this many times as long as a round trip to the node. Every
-write waits for a round trip to each lease holder, so a distant node must ask the leader for its reads instead.
+"""A node gets a read lease only if the shortest lease lasts at least this many times as long as a round trip to it.
+Every write waits for a round trip to each lease holder, so a distant node must ask the leader for its reads instead.
 """
 NEAR_LEASES = 16
 """How long a node remains eligible for read leases after a fast round trip to it, in lease durations. Slow round trips
 in that time are ignored, because they may be caused by load rather than distance.
 """
 BACKOFF_LEASES = 8
-"""If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many lease
-durations.
+"""If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many times the
+duration of the shortest lease.
 """
 
 
@@ -70,6 +71,8 @@ class GrantRecord:
     """
     required: int = 0
     """The log index that the peer must confirm before it gets another read lease."""
+    heartbeat_us: int = 0
+    """The time of the newest heartbeat that the peer has answered with a request."""
     near_until_us: int = 0
     barred_until_us: int = 0
 
@@ -80,7 +83,8 @@ _CONFIRMED, _UNTIL_US = attrgetter("confirmed"), attrgetter("until_us")
 class LeaseGrants:
     """Grants read leases during one term of a leader, and limits the commit index while they last."""
 
-    def __init__(self, config: RaftConfig, term: int, log: RaftLog) -> None:
+    def __init__(self, config: RaftConfig, term: int, log: RaftLog, length: LeaseLength) -> None:
+        self._length = length
         self._config = config
         self._term = term
         self._log = log
@@ -125,12 +129,18 @@ class LeaseGrants:
         after the requests arrived, because each peer measures its lease from the time at which it sent its request.
         """
         self.has_work = False
-        grants = []
+        grants, length, shortest_us = [], self._length, self._config.lease_us
         for peer, request in list(self._requests.items()):
-            record, lease_us = self._records[peer], self._config.lease_us
-            if (now_us - request.heartbeat_us) * ROUND_TRIPS_PER_LEASE <= lease_us:
-                record.near_until_us = now_us + NEAR_LEASES * lease_us
-            until_us = request.heartbeat_us + lease_us
+            record = self._records[peer]
+            if request.heartbeat_us > record.heartbeat_us:
+                record.heartbeat_us, round_trip_us = request.heartbeat_us, now_us - request.heartbeat_us
+                if round_trip_us * ROUND_TRIPS_PER_LEASE <= shortest_us:
+                    record.near_until_us = now_us + NEAR_LEASES * length.lease_us
+                elif now_us < record.near_until_us:
+                    length.record_delay(round_trip_us)
+            until_us = request.heartbeat_us + length.lease_us
+            if length.is_renewed:  # The followers may have promised less than they were asked for.
+                until_us = max(request.heartbeat_us + shortest_us, min(until_us, leader_until_us))
             if now_us < until_us and leader_until_us < until_us:
                 continue
             del self._requests[peer]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.errors import BrokenInvariant
+from vaultdb.raft.lease_length import LeaseLength
 from vaultdb.raft.log import RaftLog
 from vaultdb.raft.membership import encode
 from vaultdb.raft.messages import (
@@ -15,6 +16,7 @@ from vaultdb.raft.messages import (
     EntryKind,
     Heartbeat,
     InstallSnapshot,
+    LongLeaseHeartbeat,
     Message,
     NodeId,
 )
@@ -65,11 +67,11 @@ class Replication:
         self._check_elapsed = 0
         self.is_leasing = False
         """Whether leases are in use, in which case heartbeats are sent often enough to renew them."""
-        self.grants = LeaseGrants(config, term, log)
+        self.lease_length = LeaseLength(config)
+        self.grants = LeaseGrants(config, term, log, self.lease_length)
         self.quorum_index = 0
         """The highest index of this term that a quorum holds durably. Holders of read leases may delay its commit."""
         self.snapshots_wanted: list[NodeId] = []
-        self._heartbeat_ticks = config.heartbeat_ticks
         self._commit_due = 0
         """The commit index that all peers must be sent without waiting for further entries."""
         self.ranks: dict[NodeId, int] = {}
@@ -136,7 +138,7 @@ class Replication:
     @property
     def ticks_left(self) -> int:
         """Ticks until `is_heartbeat_due` or `is_check_due` is next true."""
-        heartbeat = self._heartbeat_ticks - self._heartbeat_elapsed
+        heartbeat = self.lease_length.heartbeat_ticks - self._heartbeat_elapsed
         return max(1, min(heartbeat, self._config.election_ticks_min - self._check_elapsed))
 
     def tick(self, ticks: int) -> None:
@@ -144,13 +146,13 @@ class Replication:
         self._quiet_elapsed += ticks
         self._check_elapsed += ticks
 
-    def set_leasing(self, is_leasing: bool) -> None:
+    def set_leasing(self, is_leasing: bool, *, may_vary: bool) -> None:
         self.is_leasing = is_leasing
-        self._heartbeat_ticks = self._config.lease_heartbeat_ticks if is_leasing else self._config.heartbeat_ticks
+        self.lease_length.choose(is_leasing=is_leasing, may_vary=may_vary)
 
     @property
     def is_heartbeat_due(self) -> bool:
-        return self._heartbeat_elapsed >= self._heartbeat_ticks
+        return self._heartbeat_elapsed >= self.lease_length.heartbeat_ticks
 
     def begin_heartbeat_interval(self) -> None:
         """Restart the heartbeat timer, because the due heartbeats are about to be sent."""
@@ -189,11 +191,13 @@ class Replication:
         """Return a heartbeat for each peer. The commit index in it is capped at the peer's match index, because the
         peer's later entries may differ from the leader's.
         """
-        commit = self._log.commit_index
-        return [
-            Heartbeat(self._config.id, peer, self._term, min(progress.match_index, commit), read_round, lease_from_us)
+        me, commit, lease_us = self._config.id, self._log.commit_index, self.lease_length.lease_us
+        rows = [
+            (me, peer, self._term, min(progress.match_index, commit), read_round, lease_from_us)
             for peer, progress in self.progress.items()
         ]
+        is_long = lease_us > self._config.lease_us
+        return [LongLeaseHeartbeat(*row, lease_us) if is_long else Heartbeat(*row) for row in rows]
 
     def send_appends(self, outbox: list[Message]) -> None:
         """Add all appends and commit announcements that flow control allows now to `outbox`."""

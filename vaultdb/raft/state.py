@@ -81,6 +81,8 @@ class RaftConfig:
     None means `election_ticks_min`, which is also the maximum. A lower value replaces a dead leader sooner. It also
     costs more heartbeats, because a leader that uses leases sends three within this time.
     """
+    promise_ticks_max: int = 0
+    """The number of ticks up to which promises grow while renewals are late (lease_length.py)."""
     bound_at_start: bool = False
     """Whether to vote for no candidate for `election_ticks_min` ticks after a start.
 
@@ -102,9 +104,18 @@ class RaftConfig:
     def bound_ticks(self) -> int:
         return self.election_ticks_min if self.promise_ticks is None else self.promise_ticks
 
-    @property
-    def lease_heartbeat_ticks(self) -> int:
-        return min(self.heartbeat_ticks, max(1, self.bound_ticks // 3))
+    def promise_for(self, lease_us: int) -> tuple[int, int]:
+        """Return this node's promise for a lease of about `lease_us`: the ticks for which it binds this node, and the
+        µs for which a leader may rely on it.
+
+        It never exceeds `election_ticks_min`, because a restarted node withholds its vote only for that long.
+        """
+        shortest, longest = self.bound_ticks, min(self.promise_ticks_max, self.election_ticks_min)
+        if lease_us <= self.lease_us or longest <= shortest:
+            return shortest, self.lease_us
+        us_per_tick = self.lease_us // (shortest - 1)  # The first tick does not count (`lease_us_max`).
+        ticks = min(1 - (-lease_us // us_per_tick), longest)
+        return ticks, (ticks - 1) * us_per_tick
 
 
 CLOCK_DRIFT_PERCENT = 20

@@ -34,7 +34,15 @@ from vaultdb.consensus.members.upgrade import PeerVersions, check_announcement
 from vaultdb.consensus.peers.format import Hello, Notice, Offer, PeerItem, PublicKeys, Sender, VersionAnnouncement
 from vaultdb.consensus.peers.roster import UNFORMED, Roster, log_id_text
 from vaultdb.raft.membership import Membership
-from vaultdb.raft.messages import Append, Heartbeat, InstallSnapshot, NodeId, TimeoutNow, VoteRequest
+from vaultdb.raft.messages import (
+    Append,
+    Heartbeat,
+    InstallSnapshot,
+    LongLeaseHeartbeat,
+    NodeId,
+    TimeoutNow,
+    VoteRequest,
+)
 from vaultdb.raft.quorum import has_quorum
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.versions import Versions
@@ -83,7 +91,8 @@ quorum.
 """
 _ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
     PeerTrust.REQUESTS_ONLY: frozenset(
-        {VoteRequest, Append, Heartbeat, InstallSnapshot, Offer, TimeoutNow, Hello, VersionAnnouncement, PublicKeys}
+        {VoteRequest, Append, Heartbeat, LongLeaseHeartbeat, InstallSnapshot, Offer, TimeoutNow}
+        | {Hello, VersionAnnouncement, PublicKeys}
     ),
     PeerTrust.IGNORED: frozenset({Hello, VersionAnnouncement}),
     PeerTrust.FOREIGN: frozenset(),

@@ -1,4 +1,4 @@
-"""The messages between nodes, format version 5, which adds the messages about read leases to format version 4.
+"""The messages between nodes, format version 6. Version 5 added read leases, and version 6 their variable length.
 A node sends one frame per peer and iteration of its loop.
 
     [version, cluster, cluster_id, src, log_id, instance_id, start_term, start_index, dst, [item, ...]]

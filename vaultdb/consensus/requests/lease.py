@@ -15,7 +15,7 @@ from vaultdb.consensus.members.admission import Admission
 from vaultdb.errors import BadRequest
 from vaultdb.raft.messages import COMMAND, Entry
 from vaultdb.raft.node import RaftNode
-from vaultdb.versions import PEERS_WITH_READ_LEASES
+from vaultdb.versions import PEERS_WITH_LEASE_LENGTHS, PEERS_WITH_READ_LEASES
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
 
@@ -48,6 +48,7 @@ class LeasePublisher:
         """Tell the Raft core whether this node needs a lease to serve reads. Until the cluster uses a message format
         that supports read leases, only the leader gets a lease.
         """
+        self._raft.vary_leases(self._admission.in_use.peers >= PEERS_WITH_LEASE_LENGTHS)
         if self._shared is not None:
             self._is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
             self._marks_keys = self._is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES

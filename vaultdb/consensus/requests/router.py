@@ -74,6 +74,7 @@ class ProposalRouter:
         replies: ApiReplies,
         write_latencies: WriteLatencies,
         wait_ms: int,
+        collect_ms: int,
     ) -> None:
         self._id = me
         self._raft = raft
@@ -85,7 +86,7 @@ class ProposalRouter:
         self._observed_index = raft.commit_index
         """The index up to which committed entries have been searched for this node's proposals."""
         self.observed_term = 0
-        self._queued = QueuedWrites()
+        self._queued = QueuedWrites(collect_ms)
         self.is_stopping = False
         self._pause = (0, 0)
         """A pair (term, time in ns). Until that time, no proposals are forwarded to the leader of that term."""
