@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from dataclasses import replace
 from functools import lru_cache
+from unittest.mock import patch
 
 from bench.checkers.linearizability import Verdict, partition, search
 from bench.checkers.shrink import counterexample
@@ -30,12 +31,13 @@ from tests.simulation.liveness import Liveness
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
 from tests.simulation.node import Member
-from tests.simulation.plan import Plan
+from tests.simulation.plan import LEASE_LENGTH_SEEDS, Plan
 from tests.simulation.queued_writes import send_bursts
 from tests.simulation.snapshots import Transfers
 from tests.simulation.world import World
+from vaultdb import versions
 from vaultdb.config import ApiSettings, Config, NodeAddress, NodeConfig, RaftSettings
-from vaultdb.raft.messages import NodeId
+from vaultdb.raft.messages import LongLeaseHeartbeat, NodeId
 from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS
 
@@ -115,7 +117,7 @@ class Cluster:
         self.read_leases = ReadLeaseChecker(self.checks)
         self.network.on_sent = self._sent
         self.transfers = Transfers(self.world, self.members, lambda src, dst: (src, dst) not in self.network.blocked)
-        self.snapshots_installed = self.writes_collected = 0
+        self.snapshots_installed = self.writes_collected = self.long_leases = 0
         for node in range(self.plan.nodes):
             self._add(self._config(None).node(node))
         for node in range(self.plan.nodes, self.plan.nodes + self.plan.spares):
@@ -152,6 +154,10 @@ class Cluster:
         plan = self.plan
         if self._operator is not None:
             config = _reconfigured(config, self._operator)
+        if self.seed < LEASE_LENGTH_SEEDS or (plan.two_releases and config.id % 2 == 0):
+            config = replace(config, promise_ticks_max=0)
+        elif plan.random_lengths:
+            config = replace(config, promise_ticks_max=self.world.rng.choice((0, 15, 30, 100, 100)))
         return replace(
             config,
             append_bytes_max=plan.append_bytes,
@@ -163,6 +169,11 @@ class Cluster:
         )
 
     def run(self) -> None:
+        previous = versions.NEWEST._replace(peers=versions.PEERS_WITH_READ_LEASES)
+        with patch.object(versions, "NEWEST", previous if self.plan.two_releases else versions.NEWEST):
+            self._run()
+
+    def _run(self) -> None:
         self.world.note(f"plan {self.plan}")
         for node in range(self.plan.nodes):
             self.members[node].start()
@@ -196,6 +207,10 @@ class Cluster:
 
     def _sent(self, src: NodeId, item: object) -> None:
         member = self.members[src]
+        if isinstance(item, LongLeaseHeartbeat):
+            self.long_leases += 1
+            if self.plan.two_releases:
+                raise Violation(f"n{src} asked for a long lease, for which the previous release drops the whole frame")
         if not member.is_lost:
             self.checks.elections.on_sent(item)
         self.checks.durability.on_sent(item, member.disk)
@@ -247,6 +262,7 @@ class Cluster:
                     "reads_by_lease": checks.reads.by_lease,
                     "reads_without_question": sum(m.api.leased_total for m in self.members.values() if m.incarnation),
                     "reads_by_marks": checks.reads.by_marks,
+                    "long_leases": self.long_leases,
                     "operations": len(self.history),
                     "answered": sum(operation.returned_ns is not None for operation in self.history),
                     "crashes": sum(member.incarnation - 1 for member in self.members.values()),

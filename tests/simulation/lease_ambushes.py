@@ -48,9 +48,16 @@ class LeaseAmbushes:
         elif isinstance(item, LeaseRequest) and world.chance(_CHANCE):
             world.after(0, self._lose_renewal, self._members[item.dst], member)
         elif isinstance(item, LeaseGrant):
+            if self._cluster.plan.random_lengths and world.chance(0.2):
+                self._change_length(member)
             for ambush, chance in self._chances.items():
                 if world.chance(chance):
                     world.after(0, ambush, member, self._members[item.dst])
+
+    def _change_length(self, leader: Member) -> None:
+        """Safety must not depend on which length the leader chooses, or on how fast that changes."""
+        if (replication := leader.raft._protocol.replication) is not None:
+            replication.lease_length._wanted_us = self._world.rng.choice((0, 150_000, 1_000_000))
 
     def _lose_renewal(self, leader: Member, holder: Member) -> None:
         """The leader renews a lease right after a write, and the holder receives neither."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.checkers import Checks, Violation
 from tests.simulation.storage import key_bytes
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.clock import NS_PER_US
 from vaultdb.wire.codec import unpack
 
 if TYPE_CHECKING:
@@ -43,8 +44,20 @@ class ReadLeaseChecker:
             return
         if self._waits.get(member.id, ())[:2] != position:
             self._waits[member.id] = (*position, protocol.now_us)
-        if protocol.now_us - self._waits[member.id][2] > _LEASES_OF_WAITING_MAX * protocol.config.lease_us:
+        longest_us = protocol.replication.lease_length.longest_us
+        if protocol.now_us - self._waits[member.id][2] > _LEASES_OF_WAITING_MAX * longest_us:
             raise Violation(f"holders of leases have stopped the writes of n{member.id} at {position}")
+
+    def check_promise(self, member: Member, others: Iterable[Member]) -> None:
+        """Check that no lease depends on `member` once it is free to vote. Only a transfer overrides a promise."""
+        if member.is_leader or member.is_lost or member.raft._protocol.timer.is_bound:
+            return
+        for other in others:
+            if other.is_up and not (protocol := other.raft._protocol).has_handed_over:
+                progress = other.raft.progress.get(member.id)
+                until_us = progress.lease_until_us if progress else protocol.held.until_us
+                if (progress or protocol.leader == member.id) and until_us > other.clock.now_ns() // NS_PER_US:
+                    raise Violation(f"stale: n{member.id} may vote although the lease of n{other.id} relies on it")
 
     def _follow_commits(self) -> None:
         commits = self._checks.commits

@@ -342,6 +342,8 @@ class Member:
         if self.plan.read_leases:
             self.cluster.read_leases.check_marks(members)
             self.cluster.read_leases.check_progress(self)
+        if self.plan.random_lengths:
+            self.cluster.read_leases.check_promise(self, self.cluster.members.values())
         check_wake_ups(self.driver)
         if self.raft.role is Role.LEADER and self._led_term != self.raft.term:
             self._led_term = self.raft.term

@@ -11,6 +11,8 @@ QUEUED_SEEDS = 500_000
 """From this seed up to READ_LEASE_SEEDS, the load includes bursts of asynchronous writes."""
 READ_LEASE_SEEDS = 1_000_000
 """From this seed on, followers and learners ask for read leases."""
+LEASE_LENGTH_SEEDS = 1_500_000
+"""From this seed on, leases change their length. Up to READ_PATH_SEEDS, they also do so at random."""
 READ_PATH_SEEDS = 2_000_000
 """From this seed on, the nodes run the real gateway, state machine and cache (read_path)."""
 STANDBY_SEEDS = 3_000_000
@@ -84,6 +86,10 @@ class Plan:
     queued_bursts: bool = False
     reports_links: bool = False
     """If false, followers do not tell the leader of their broken links, as in older releases."""
+    random_lengths: bool = False
+    """If true, the length of leases jumps, and each node has a different limit for it."""
+    two_releases: bool = False
+    """If true, the nodes with even ids have leases of a fixed length, and the cluster uses the formats of 0.6.0."""
 
     @property
     def shares_leases(self) -> bool:
@@ -100,9 +106,12 @@ class Plan:
         # Only nearby nodes get a lease, and leases are so short that faults must be frequent and brief to hit one. Calm
         # runs have few faults apart from the ambushes, which then hit a healthy cluster.
         is_calm = rng.random() < 0.4
+        random_lengths = LEASE_LENGTH_SEEDS <= seed < READ_PATH_SEEDS
         return replace(
             plan,
             read_leases=True,
+            random_lengths=random_lengths,
+            two_releases=random_lengths and seed % 7 == 0,
             leases=True,
             pre_vote=rng.random() < 0.6,
             safety_ms=4_000,

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from tests.simulation.checkers import Violation
 from tests.simulation.storage import swap
 from vaultdb.consensus.peers.format import TAKEN_QUEUED, ForwardAnswer, PeerItem
-from vaultdb.consensus.requests.queued_writes import COLLECT_NS
 from vaultdb.consensus.requests.replies import ApiChannel
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.state import Role
@@ -35,7 +34,7 @@ def send_bursts(cluster: Cluster) -> None:
 
 class QueuedWriteChecker:
     """Checks one run of a consensus process: unless it is deposed, it appends the writes that it has acknowledged in
-    that order, ahead of later writes, within COLLECT_NS, and before it gives up the leadership.
+    that order, ahead of later writes, in time, and before it gives up the leadership.
 
     It is also the driver's channel to the api, so that it sees the acknowledgements.
     """
@@ -82,6 +81,7 @@ class QueuedWriteChecker:
             return
         if raft.transferring != NOBODY or member.id not in raft.membership.voters:
             raise Violation(f"n{member.id} is giving up the leadership without having appended {list(self._owed)}")
-        due_ns, wakes_at_ns = min(self._owed.values()) + COLLECT_NS, member.driver.wakes_at_ns
+        collect_ns = member.node.config.raft.queued_collect_ms * NS_PER_MS
+        due_ns, wakes_at_ns = min(self._owed.values()) + collect_ns, member.driver.wakes_at_ns
         if max(now_ns, wakes_at_ns) > due_ns:
             raise Violation(f"n{member.id} does not append {list(self._owed)} in time")

@@ -4,6 +4,9 @@
  * discrete and the same on all nodes; the simulation covers clock drift and membership changes. Any process may pause
  * for any time. The last message of each kind stays in the network, so it can be delayed, repeated or never delivered.
  *
+ * Each heartbeat asks for a short or a long lease, and each answer may promise only a short one. That also covers the
+ * nodes of a release whose leases have a fixed length.
+ *
  * Defining BUG as one of the numbers below breaks one rule, and Spin must then find a stale read.
  */
 #define DEPOSED_LEADER_VOTES 1
@@ -14,11 +17,17 @@
 #define LEASE_COUNTS_FROM_RECEIPT 6
 #define RESTART_KEEPS_LEASE 7
 #define HOLDER_DOES_NOT_PROMISE 8
+#define LEADER_COUNTS_WHAT_IT_ASKED 9
+#define SHORTER_PROMISE_REPLACES 10
+#define SHORTER_GRANT_REPLACES 11
+#define RESTART_WAITS_BRIEFLY 12
+#define DEPOSED_LEADER_WAITS_BRIEFLY 13
 #ifndef BUG
 #define BUG 0
 #endif
 
-#define LEASE 2
+#define SHORT 1
+#define LONG 2
 #define END 3
 #define ENTRIES 2
 #define MAX(a, b) ((a) > (b) -> (a) : (b))
@@ -37,9 +46,23 @@ byte leader_bound, holder_bound, third_bound;
 bool holder_voted, successor_committed;
 
 /* The messages in the network. */
-byte heartbeat, promise, request_heartbeat, request_time, grant_request, grant_duration, grant_index, confirmation;
+byte heartbeat, asked, promise, request_heartbeat, request_time, grant_request, grant_duration, grant_index, confirmation;
 
 #define GRANT_IS_OPEN (now < grant_until)
+#define GRANT_END (request_heartbeat + asked < leader_until -> request_heartbeat + asked : leader_until)
+
+inline make_promise(bound, length) {
+  bound = (BUG == SHORTER_PROMISE_REPLACES -> now + length : MAX(bound, now + length));
+  promise = heartbeat + (BUG == LEADER_COUNTS_WHAT_IT_ASKED -> asked : length)
+}
+
+inline request_lease(promised) {
+  make_promise(holder_bound, promised);
+  holder_bound = (BUG == HOLDER_DOES_NOT_PROMISE -> 0 : holder_bound);
+  request_heartbeat = heartbeat;
+  request_time = now;
+  requested = now
+}
 
 active proctype cluster() {
 end:
@@ -50,31 +73,31 @@ end:
 
   /* The leader. The third node may have acknowledged any entry, so each has a quorum. */
   :: d_step { leads && !transfers && last < ENTRIES -> last++ }
-  :: d_step { leads -> heartbeat = now }
+  :: d_step { leads -> heartbeat = now; asked = SHORT }
+  :: d_step { leads -> heartbeat = now; asked = LONG }
   :: d_step { leads && promise > leader_until -> leader_until = promise }
   :: d_step { leads && confirmation > confirmed -> confirmed = confirmation }
   :: d_step { leads && commit < last && (!GRANT_IS_OPEN || commit < confirmed || BUG == COMMIT_DOES_NOT_WAIT) -> commit++ }
   :: d_step {
-       leads && !transfers && request_time && now < request_heartbeat + LEASE && request_heartbeat + LEASE <= leader_until ->
+       leads && !transfers && request_time && now < GRANT_END ->
        confirmed = (!GRANT_IS_OPEN || BUG == RENEWAL_CONFIRMS -> last : confirmed);
-       grant_until = MAX(grant_until, request_heartbeat + LEASE);
+       grant_until = (BUG == SHORTER_GRANT_REPLACES -> GRANT_END : MAX(grant_until, GRANT_END));
        grant_request = request_time;
-       grant_duration = request_heartbeat + LEASE - now;
+       grant_duration = GRANT_END - now;
        grant_index = last
      }
   :: d_step { leads -> transfers = true }
   :: d_step { leads && transfers && (!GRANT_IS_OPEN || BUG == TRANSFER_DOES_NOT_WAIT) -> has_handed_over = true }
-  :: d_step { leads -> leads = false; leader_bound = (GRANT_IS_OPEN && BUG != DEPOSED_LEADER_VOTES -> now + LEASE : 0) }
+  :: d_step {
+       leads ->
+       leads = false;
+       leader_bound = now + (BUG == DEPOSED_LEADER_WAITS_BRIEFLY -> asked : LONG);
+       leader_bound = (GRANT_IS_OPEN && BUG != DEPOSED_LEADER_VOTES -> leader_bound : 0)
+     }
 
   /* The holder. */
-  :: d_step {
-       heartbeat && !holder_voted ->
-       holder_bound = (BUG == HOLDER_DOES_NOT_PROMISE -> 0 : now + LEASE);
-       promise = heartbeat + LEASE;
-       request_heartbeat = heartbeat;
-       request_time = now;
-       requested = now
-     }
+  :: d_step { heartbeat && !holder_voted -> request_lease(asked) }
+  :: d_step { heartbeat && !holder_voted -> request_lease(SHORT) }
   :: d_step { received < last && !holder_voted -> received++; confirmation = received }
   :: d_step {
        requested && grant_request == requested ->
@@ -86,11 +109,13 @@ end:
        now > request_time ->
        until = (BUG == RESTART_KEEPS_LEASE -> until : 0);
        received = 0; granted = 0; requested = 0;
-       holder_bound = now + LEASE
+       holder_bound = now + LONG
      }
 
   /* The third node. The holder's vote does not end its lease here, so that safety does not depend on that. */
-  :: d_step { heartbeat && !successor_committed -> third_bound = now + LEASE; promise = heartbeat + LEASE }
+  :: d_step { heartbeat && !successor_committed -> make_promise(third_bound, asked) }
+  :: d_step { heartbeat && !successor_committed -> make_promise(third_bound, SHORT) }
+  :: d_step { third_bound = now + (BUG == RESTART_WAITS_BRIEFLY -> SHORT : LONG) }  /* It restarts. */
   :: d_step { now >= third_bound && now >= holder_bound -> holder_voted = true; successor_committed = true }
   :: d_step { has_handed_over || (now >= third_bound && !leads && now >= leader_bound) -> successor_committed = true }
   od

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 MODEL = Path(__file__).with_name("read_leases.pml")
-BUGS = dict(re.findall(r"^#define ([A-Z_]+) (\d)$", MODEL.read_text().partition("#ifndef")[0], re.MULTILINE))
+BUGS = dict(re.findall(r"^#define ([A-Z_]+) (\d+)$", MODEL.read_text().partition("#ifndef")[0], re.MULTILINE))
 
 pytestmark = [
     pytest.mark.long,

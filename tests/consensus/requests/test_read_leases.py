@@ -62,7 +62,8 @@ def test_only_a_node_with_readers_holds_a_lease_and_only_while_it_has_them(clust
         assert leader.status()["read_lease"]["holders"] == [holder.node.id]
     assert [member for member in cluster.members if LeaseRequest in member.sent_types] == [holder]
     cluster.run(WANTED_US // 1000 + 600)
-    assert [member.status()["read_lease"] for member in cluster.members] == [{"held": False, "holders": []}] * 3
+    unused = {"held": False, "holders": [], "lease_ms": None}
+    assert [member.status()["read_lease"] for member in cluster.members] == [unused] * 3
 
 
 @pytest.mark.parametrize("leads", [False, True])

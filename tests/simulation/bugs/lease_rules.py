@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from tests.simulation.bugs import read_leases, read_path, reads
+from tests.simulation.bugs import lease_lengths, read_leases, read_path, reads
 from tests.simulation.bugs.planting import Plant
 
 RULES: dict[str, list[Plant]] = {
     "1. A leader that steps down stays bound until its grants have ended.": [
         read_leases.a_deposed_leader_votes_while_its_grants_last,
+        lease_lengths.a_deposed_leader_is_bound_only_for_the_usual_time,
     ],
     "2. A transfer of leadership or a change of members waits until all grants have ended.": [
         read_leases.a_transfer_does_not_wait_for_the_grants,
@@ -59,6 +60,7 @@ RULES: dict[str, list[Plant]] = {
     ],
     "13. The messages about read leases wait for `vaultdb cluster upgrade`.": [
         read_path.a_lease_is_requested_before_the_upgrade,
+        lease_lengths.a_long_lease_is_requested_before_the_upgrade,
     ],
     "14. Holders hear of a commit at once.": [
         read_path.a_holder_hears_of_a_commit_lazily,
@@ -66,5 +68,14 @@ RULES: dict[str, list[Plant]] = {
     "15. A read that finds no key waits for all entries that the node has received.": [
         read_path.a_missing_key_goes_by_its_mark,
         read_path.the_key_of_released_mirrors_goes_by_its_mark,
+    ],
+    "16. A leader relies only on what a follower has promised, and can keep even after a restart.": [
+        lease_lengths.a_long_promise_binds_only_for_the_usual_time,
+        lease_lengths.the_leader_counts_on_the_length_that_it_asked_for,
+        lease_lengths.a_promise_is_longer_than_a_restarted_node_waits,
+    ],
+    "17. A shorter length affects only future promises and grants.": [
+        lease_lengths.a_shorter_promise_replaces_a_longer_one,
+        lease_lengths.a_shorter_grant_replaces_a_longer_one,
     ],
 }
