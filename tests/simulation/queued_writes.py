@@ -10,6 +10,7 @@ from vaultdb.consensus.peers.format import TAKEN_QUEUED, ForwardAnswer, PeerItem
 from vaultdb.consensus.requests.replies import ApiChannel
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire import ipc
 
 if TYPE_CHECKING:

@@ -17,7 +17,14 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
-from tests.simulation.plan import LINK_SEEDS, QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
+from tests.simulation.plan import (
+    LEASE_LENGTH_SEEDS,
+    LINK_SEEDS,
+    QUEUED_SEEDS,
+    READ_LEASE_SEEDS,
+    READ_PATH_SEEDS,
+    STANDBY_SEEDS,
+)
 from tests.simulation.real_logs import RealLogCluster
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
@@ -67,6 +74,13 @@ def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: i
         figures.update(run_seed(READ_LEASE_SEEDS + seed).figures())
     assert figures["reads_by_marks"] >= seeds // 2
     assert figures["undecided_keys"] == 0
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(1, 3), pytest.param(4, 14, marks=[pytest.mark.long, pytest.mark.ci])])
+def test_leases_that_change_their_length_are_safe_also_beside_the_previous_release(first: int, seeds: int) -> None:
+    clusters = [run_seed(LEASE_LENGTH_SEEDS + seed) for seed in range(first, first + seeds)]
+    assert sum(cluster.long_leases for cluster in clusters) > 10 * seeds
+    assert any(cluster.plan.two_releases for cluster in clusters)
 
 
 @pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 6, marks=pytest.mark.long)])

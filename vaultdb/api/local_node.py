@@ -19,6 +19,7 @@ from vaultdb.api.status import cluster_health, report
 from vaultdb.config import LogLevel, NodeConfig
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.contention import CpuContention
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.cache import CacheReader
@@ -54,6 +55,7 @@ class LocalNode(Gateway):
             cache=CacheReader.of(supervision.cache_memory) if is_shared else None,
             lease=SharedLease.of(supervision.lease_memory) if is_shared else None,
             commands_in_use=supervision.commands_in_use,
+            is_contended=CpuContention().check,
         )
         self.backups = BackupManager(self, config.checkpoints_dir, config.config.disk.reserve_bytes)
         self.readiness.rebuild = partial(report.rebuild_state, config.supervisor_status_path)

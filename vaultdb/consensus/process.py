@@ -39,6 +39,7 @@ from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
+from vaultdb.runtime.contention import CpuContention
 from vaultdb.runtime.disks import free_bytes
 from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
@@ -105,6 +106,7 @@ class ConsensusProcess:
         self._writer = LogWriter(log.tail(), node.config.log.segment_bytes)
         self._scrub = LogScrub(node.log_dir, node.config.log.scrub_bytes_per_s)
         self._stall_timeout_ms = node.config.log.stall_timeout_ms
+        self._contention = CpuContention()
         self.malformed_total = 0
         keys = load_peer_keys(node)
         self._open_sockets(node, keys)
@@ -241,6 +243,7 @@ class ConsensusProcess:
             raise IoFailed(
                 f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
             )
+        self._driver.parts.router.group_commit.is_contended = self._contention.check(now_ns)
         self._scrub.check()
         self._peers.authenticate(set())  # This logs the aborted handshakes.
         self._snapshots.clean_up(now_ns)

@@ -14,7 +14,7 @@ from typing import Final
 
 from vaultdb.raft.state import RaftConfig
 
-_DELAYS_PER_LEASE: Final = 6
+_DELAYS_PER_LEASE: Final = 12
 """A lease lasts this many times as long as the longest recent delay of a renewal."""
 _DECAY: Final = 32
 """Each heartbeat shortens the lease by one part in this many."""

@@ -3,6 +3,7 @@
 clock.py             the only module that reads a clock
 logs.py              structured logging
 loop_timer.py        times the iterations of a main loop, and logs the slow ones
+contention.py        detects that CPU time is short
 histograms.py        latency histograms
 slices.py            runs long work in time slices
 loop_slices.py       runs those slices on an asyncio loop

@@ -17,7 +17,7 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST
 from vaultdb.wire.codec import pack, unpack
 
-LACKING = "peers 6, log 3, database 3, commands 9"
+LACKING = "peers 7, log 3, database 3, commands 9"
 
 
 @pytest.fixture(autouse=True)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.consensus.cluster import PAYLOAD, Cluster, Member
+from tests.consensus.cluster import PAYLOAD, Cluster, Member, config
 from tests.consensus.members.test_membership import formed
 from vaultdb import limits
+from vaultdb.config import RaftSettings
 from vaultdb.consensus.members.administration import CHANGE, TRANSFER
-from vaultdb.consensus.requests import queued_writes
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
@@ -31,7 +33,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 @pytest.fixture
 def leader(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Member:
     """Return a leader that has committed write 1 and collected write 2. Time alone does not end the collection."""
-    monkeypatch.setattr(queued_writes, "COLLECT_NS", 3_600 * NS_PER_S)
+    for member in cluster.members:
+        monkeypatch.setattr(member.driver.parts.router._queued, "_collect_ns", 3_600 * NS_PER_S)
     leader = formed(cluster)
     assert queue(leader, 1)
     assert queue(leader, 2)
@@ -69,9 +72,21 @@ def pause_disks(cluster: Cluster, *, paused: bool = True) -> None:
         member.syncs = not paused
 
 
+def test_the_collection_time_is_a_setting(tmp_path: Path) -> None:
+    settings = replace(config(3, tmp_path), raft=RaftSettings(queued_collect_ms=50))
+    with closing(Cluster(3, tmp_path, files=dict.fromkeys(range(3), settings))) as cluster:
+        leader = formed(cluster)
+        assert queue(leader, 1)
+        assert queue(leader, 2)
+        cluster.run(40)
+        assert entries_of(leader) == [[1]]
+        cluster.run(10)
+        assert entries_of(leader) == [[1], [2]]
+
+
 def test_the_first_write_is_appended_at_once_and_the_next_share_an_entry(cluster: Cluster) -> None:
     leader, follower = formed(cluster), cluster.follower()
-    due_ns = cluster.now_ns + queued_writes.COLLECT_NS
+    due_ns = cluster.now_ns + 10 * NS_PER_MS
     for batch, member in enumerate([leader, follower, leader, follower], 1):
         assert queue(member, batch)
         cluster.step(2)
@@ -79,7 +94,7 @@ def test_the_first_write_is_appended_at_once_and_the_next_share_an_entry(cluster
     assert leader.driver.wakes_at_ns == due_ns
     cluster.step((due_ns - cluster.now_ns) // NS_PER_MS)
     assert entries_of(leader) == [[1], [2, 3, 4]]
-    cluster.step(queued_writes.COLLECT_NS // NS_PER_MS)
+    cluster.step(10)
     assert queue(leader, 5)
     assert entries_of(leader)[-1] == [5]
 

@@ -5,6 +5,7 @@ expected failure message. The bugs are patched in at run time, so the production
 """
 
 from tests.simulation.bugs import (
+    lease_lengths,
     lease_rules,
     log,
     log_time,
@@ -18,6 +19,7 @@ from tests.simulation.bugs import (
 )
 
 __all__ = [
+    "lease_lengths",
     "lease_rules",
     "log",
     "log_time",

@@ -31,7 +31,8 @@ leader's own work. Otherwise the clients split into groups that each need a sepa
 _SMOOTHING = 8
 _ORIGINS_MIN = 3
 _COMMANDS_MIN = 6
-"""The leader delays proposals to batch them only if at least this many commands are waiting or uncommitted.
+"""The leader delays proposals to batch them only if at least this many commands are waiting or uncommitted, or if
+CPU time is short.
 
 The commands must also come from at least _ORIGINS_MIN nodes.
 """
@@ -70,6 +71,8 @@ class GroupCommit:
         """The average duration of those iterations of the event loop in which the leader appends an entry."""
         self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
         """The log index and a summary of the proposals of each recent entry that is not committed yet."""
+        self.is_contended = False
+        """Whether CPU time is short. Even a single write from each of several nodes is then worth a delay."""
         self.expected = 0
         """The number of nodes whose proposals the leader waits for."""
         self._expected_until_ns = 0
@@ -122,4 +125,4 @@ class GroupCommit:
         origins, commands = waiting.origins, waiting.commands
         for _, group in self._uncommitted:
             origins, commands = origins | group.origins, commands + group.commands
-        return len(origins) if len(origins) >= _ORIGINS_MIN and commands >= _COMMANDS_MIN else 0
+        return len(origins) if len(origins) >= _ORIGINS_MIN and (self.is_contended or commands >= _COMMANDS_MIN) else 0
