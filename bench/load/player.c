@@ -1,6 +1,6 @@
 // Sends prepared requests to servers, and reports the replies and their latencies. player.py compiles and runs it.
 //
-//   player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...
+//   player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE [~]RATE GREETING SECONDS BEGIN PORT...
 //
 // FILE holds the number of requests, an Entry for each request and one that marks the end, and then the bytes of all
 // requests. Every connection gets an equal part of the requests, starts at the fraction BEGIN (0 to 1) of that part, and
@@ -10,6 +10,10 @@
 //
 // If RATE is not 0, that many requests are due per second, on one connection after the other. Latency is then measured
 // from the time at which a request was due, so it includes any wait for the connection's previous request.
+//
+// With ~RATE, requests are due at random times (a Poisson process), like those of many independent clients. Reads and
+// writes each have half of the connections, so that a read never waits for a write's connection. Each of the two goes
+// through the whole file in order, and sends every request on an idle connection to a random port.
 //
 // With waitaof, the protocol is that of Redis, and a pipeline that has writes ends with one WAITAOF for a majority of five
 // servers. Its requests count as answered when that has succeeded. A WAIT precedes the WAITAOF, which otherwise often
@@ -29,6 +33,7 @@
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
+#include <math.h>
 #include <netinet/tcp.h>
 #include <stdarg.h>
 #include <stdint.h>
@@ -81,12 +86,20 @@ typedef struct {
   size_t bytes;
 } Connection;
 
+// The schedule of the reads or the writes with ~RATE.
+typedef struct {
+  double interval_ns;  // the mean time between two requests
+  uint64_t due_ns;     // when the next request is due
+  uint32_t next, port; // where the search for that request begins, and the index of its port
+} Arrivals;
+
+static Arrivals arrivals[2]; // indexed by is_write
 static const Entry *entries;
 static const char *requests;
 static size_t (*parse_answer)(const char *text, size_t bytes, int *is_good);
 static Connection clients[CONNECTIONS_MAX];
 static Channel *channels; // client N uses channel N % channel_count
-static uint32_t connections, channel_count, pipeline, busy, uses_waitaof;
+static uint32_t connections, channel_count, pipeline, busy, uses_waitaof, is_random;
 static uint64_t begun_ns;  // when the warm-up ends
 static uint64_t end_ns;    // when the run ends, or UINT64_MAX if each request is sent once
 static uint64_t period_ns; // the time between the requests of one connection, or 0 without a RATE
@@ -234,7 +247,7 @@ static void send_batch(Connection *client) {
 
 // Sends the next batch if the connection is idle and the batch is due, or notes that the connection is done.
 static void advance(Connection *client, uint64_t at_ns) {
-  if (client->open || client->is_done) return;
+  if (client->open || client->is_done || is_random) return;
   uint64_t due_ns = period_ns ? client->due_ns : at_ns;
   if (end_ns == UINT64_MAX ? client->next == client->end : due_ns >= end_ns) {
     client->is_done = 1;
@@ -244,6 +257,52 @@ static void advance(Connection *client, uint64_t at_ns) {
     if (period_ns) client->begun_ns = due_ns;
     client->due_ns += period_ns;
   }
+}
+
+static void schedule_next(Arrivals *schedule, uint32_t ports) {
+  schedule->due_ns += (uint64_t)(-log(1 - drand48()) * schedule->interval_ns);
+  schedule->port = lrand48() % ports;
+}
+
+// Divides the rate between reads and writes in the proportion that the file has.
+static void start_arrivals(uint32_t count, uint32_t ports, double rate, double begin, uint64_t start_ns) {
+  uint32_t totals[2] = {0, 0};
+  for (uint32_t number = 0; number < count; number++) totals[entries[number].is_write]++;
+  srand48(begin * count);
+  for (int is_write = 0; is_write < 2; is_write++) {
+    arrivals[is_write].due_ns = end_ns;
+    if (!totals[is_write]) continue;
+    arrivals[is_write] = (Arrivals){1e9 / rate * count / totals[is_write], start_ns, (uint32_t)(begin * count) % count, 0};
+    schedule_next(&arrivals[is_write], ports);
+  }
+}
+
+// Sends the requests that are due with ~RATE, and sets the timer for the next one. Returns 0 when the run has ended.
+static int send_arrivals(uint32_t count, uint32_t ports, int timer) {
+  uint64_t at_ns = now_ns(), wake_ns = 0;
+  for (int is_write = 0; is_write < 2; is_write++) {
+    Arrivals *schedule = &arrivals[is_write];
+    while (schedule->due_ns <= at_ns && schedule->due_ns < end_ns) {
+      uint32_t number = is_write * ports + schedule->port;
+      while (number < connections && clients[number].open) number += 2 * ports;
+      if (number >= connections) break; // The request waits until a reply frees a connection.
+      while (entries[schedule->next].is_write != is_write) schedule->next = (schedule->next + 1) % count;
+      Connection *client = &clients[number];
+      client->first = client->next = schedule->next;
+      client->end = count;
+      send_batch(client);
+      client->begun_ns = schedule->due_ns;
+      schedule->next = client->next % count;
+      schedule_next(schedule, ports);
+    }
+    uint64_t due_ns = schedule->due_ns;
+    if (due_ns > at_ns && due_ns < end_ns && (!wake_ns || due_ns < wake_ns)) wake_ns = due_ns;
+  }
+  timerfd_settime(timer, TFD_TIMER_ABSTIME, &(struct itimerspec){.it_value = {wake_ns / 1000000000, wake_ns % 1000000000}}, NULL);
+  if (wake_ns) return 1;
+  for (uint32_t number = 0; number < connections; number++)
+    if (clients[number].open) return 1;
+  return 0;
 }
 
 static void receive(int socket, char *buffer, size_t *bytes) {
@@ -362,16 +421,18 @@ static int start_timer(int poll, uint64_t start_ns, uint64_t interval_ns) {
 }
 
 int main(int argc, char **argv) {
-  if (argc < 10) fail("usage: player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...");
+  if (argc < 10) fail("usage: player FILE http|grpc|redis|waitaof CONNECTIONS PIPELINE [~]RATE GREETING SECONDS BEGIN PORT...");
   uint32_t count, ports = argc - 9;
   connections = atoi(argv[3]);
-  double rate = atof(argv[5]), seconds = atof(argv[7]), begin = atof(argv[8]);
+  is_random = *argv[5] == '~';
+  double rate = atof(argv[5] + is_random), seconds = atof(argv[7]), begin = atof(argv[8]);
   open_requests(argv[1], &count);
   parse_answer = !strcmp(argv[2], "http") ? http_answer : !strcmp(argv[2], "grpc") ? grpc_answer : redis_answer;
   uses_waitaof = !strcmp(argv[2], "waitaof");
   pipeline = atoi(argv[4]);
   if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) fail("too few or too many");
   if (pipeline > 1 && (rate || parse_answer == grpc_answer)) fail("a PIPELINE is not possible with a RATE or with gRPC");
+  if (is_random && (!rate || !seconds || connections < 2 * ports)) fail("~RATE needs SECONDS, and two connections per port");
   if (parse_answer == grpc_answer) channels = calloc(channel_count = ports, sizeof *channels);
   int poll = epoll_create1(0);
   for (uint32_t number = 0; number < connections; number++) {
@@ -397,7 +458,8 @@ int main(int argc, char **argv) {
     clients[number].due_ns = start_ns + number * interval_ns;
     advance(&clients[number], start_ns);
   }
-  for (uint64_t heard_ns = start_ns, ticks; busy;) {
+  if (is_random) start_arrivals(count, ports, rate, begin, start_ns);
+  for (uint64_t heard_ns = start_ns, ticks; is_random ? send_arrivals(count, ports, timer) : busy > 0;) {
     for (uint32_t number = 0; number < channel_count; number++) flush(&channels[number]);
     struct epoll_event events[64];
     int ready = epoll_wait(poll, events, 64, SILENCE_MS);
@@ -414,12 +476,12 @@ int main(int argc, char **argv) {
           receive(client->socket, client->answer, &client->bytes);
           handle_answers(client);
         }
-      } else if (read(timer, &ticks, sizeof ticks) > 0) {
+      } else if (!is_random && read(timer, &ticks, sizeof ticks) > 0) {
         for (uint32_t other = 0; other < connections; other++) advance(&clients[other], at_ns);
       }
     }
   }
-  double counted_s = ((rate || !seconds ? now_ns() : end_ns) - begun_ns) / 1e9;
+  double counted_s = ((!seconds || (rate && now_ns() > end_ns) ? now_ns() : end_ns) - begun_ns) / 1e9;
   static char result[4096];
   int at = snprintf(result, sizeof result, "{\"all\": %lu, \"failed\": %lu, \"failure\": \"%s\", \"seconds\": %f, \"kinds\": {",
                     answered + failed, failed, failure, counted_s);

@@ -92,7 +92,7 @@ class Tape(Protocol):
 def compile_player(directory: Path) -> Path:
     """Compile player.c and return the path of the program. Raises OSError if there is no C compiler."""
     program = directory / "player"
-    subprocess.run(["cc", "-O2", "-o", program, Path(__file__).with_suffix(".c")], check=True)
+    subprocess.run(["cc", "-O2", "-o", program, Path(__file__).with_suffix(".c"), "-lm"], check=True)
     return program
 
 
@@ -110,15 +110,17 @@ class RequestTape:
         connections: int,
         pipeline: int = 1,
         rate: float = 0.0,
+        is_random: bool = False,
         greeting: str = "",
     ) -> None:
         """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc, redis,
         or waitaof, which is redis with a WAITAOF after each pipeline that writes. With a `rate`, that many requests are
-        sent per second. `greeting` is sent first on each connection. With grpc, `connections` is the number of
-        concurrent calls, which share one connection per port.
+        sent per second; with `is_random`, at random times, and with half of the connections reserved for writes.
+        `greeting` is sent first on each connection. With grpc, `connections` is the number of concurrent
+        calls, which share one connection per port.
         """
         self._program = program
-        self._options = (protocol, connections, pipeline, rate, greeting)
+        self._options = (protocol, connections, pipeline, f"~{rate}" if is_random else rate, greeting)
         all_requests = list(requests)
         self._expected = [request.expected for request in all_requests]
         entries, at = array("I", [len(all_requests)]), 0

@@ -106,6 +106,18 @@ def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program:
     assert (played.answered, played.faults) == (80, []), "the first fifth is a warm-up"
 
 
+@pytest.mark.parametrize("connections", [2, 4])
+def test_at_random_times_reads_and_writes_have_their_own_connections(
+    program: Path, server: Server, connections: int
+) -> None:
+    requests = [*[TapeRequest(0, b"get\r\n")] * 3, TapeRequest(1, b"put\r\n", is_write=True)]
+    request_tape = RequestTape(program, "redis", requests, connections=connections, rate=4_000, is_random=True)
+    played = request_tape.play([server.server_address[1]], seconds=0.5)
+    assert all(len(set(lines)) <= 1 for lines in server.received)
+    assert (played.answers, played.faults) == (sum(map(len, server.received)), [])
+    assert [played.kinds[kind].answered for kind in (0, 1)] == pytest.approx([1_200, 400], rel=0.15)
+
+
 def test_an_operation_of_two_requests_counts_as_one(program: Path, server: Server) -> None:
     """Planted bug: the two requests are counted as two operations."""
     both = [TapeRequest(4, b"get\r\n", is_part=True), TapeRequest(4, b"put\r\n")] * 50
@@ -165,6 +177,6 @@ def test_durations_are_exact_to_two_percent(tmp_path: Path) -> None:
     shown = "".join(f'printf("%.9f ", step_ms(step_of({ns}ull)));' for ns in durations_ns)
     source = tmp_path / "durations.c"
     source.write_text(f'#define main play\n#include "player.c"\n#undef main\nint main(void) {{ {shown} }}\n')
-    subprocess.run(["cc", "-I", ROOT / "bench/load", "-o", tmp_path / "durations", source], check=True)
+    subprocess.run(["cc", "-I", ROOT / "bench/load", "-o", tmp_path / "durations", source, "-lm"], check=True)
     found_ms = map(float, subprocess.check_output(tmp_path / "durations").split())
     assert [ms * 1e6 for ms in found_ms] == pytest.approx(durations_ns, rel=0.016)
