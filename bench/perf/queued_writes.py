@@ -1,6 +1,6 @@
 """Compares the rate of writes with and without `ack=queued`.
 
-    python -m bench queued-writes [--connections 1 8 64 256] [--rounds 3] [--seconds 3]
+    python -m bench queued-writes [--connections 1 8 64 256] [--rounds 3] [--seconds 3] [--collect-ms 50]
 
 Each connection sends `POST /key` with one random key to the leader, and waits for the reply before it sends the next.
 The two modes are measured in turns, so that changes in the machine's speed affect both. Each figure is the median of
@@ -64,10 +64,12 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0, help="For each mode, in each round.")
+    parser.add_argument("--collect-ms", type=int, help="How long queued writes are collected (raft.queued_collect_ms).")
     options = parser.parse_args()
+    settings = {} if options.collect_ms is None else {"raft.queued_collect_ms": str(options.collect_ms)}
     with (
         TemporaryDirectory(prefix="vdb") as directory,
-        LocalCluster(options.nodes) as cluster,
+        LocalCluster(options.nodes, settings=settings) as cluster,
     ):
         player = compile_player(Path(directory))
         print(tables.table(COLUMNS), flush=True)
@@ -75,5 +77,7 @@ def main() -> int:
             row = measure(
                 cluster, player, connections=count, keys=options.keys, rounds=options.rounds, seconds=options.seconds
             )
+            if settings:
+                row[0] += f" (collected for {options.collect_ms} ms)"
             print(tables.row(row), flush=True)
     return 0
