@@ -10,7 +10,7 @@ Each has its writes on disk before they count: VaultDB, etcd and Valkey on a maj
 single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with the same number of requests in
 flight. They are multiplexed on one connection per node, as etcd's own client does.
 
---summary measures the promised figures on all systems, and ends by killing and freezing the leaders. With --summary or
+--summary measures the main figures on all systems, and ends by killing and freezing the leaders. With --summary or
 --compare, this checkout's source build is measured beside the compiled one.
 
 No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
@@ -40,6 +40,7 @@ from bench.harness.results import plain_parser
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
+    Dialect,
     HttpPostDialect,
     RespDialect,
     WorkloadOperation,
@@ -202,11 +203,17 @@ class YcsbBenchmark:
         dialect = (
             HttpPostDialect() if row.workload == POST and system.program else system.dialects[setup.protocol](row.level)
         )
-        encoded = requests(prepared, dialect)
-        return RequestTape(
-            self._player, dialect.protocol, encoded,
-            connections=setup.connections, pipeline=setup.pipeline, rate=setup.rate, greeting=dialect.greeting,
-        )  # fmt: skip
+        return request_tape(self._player, setup, dialect, prepared)
+
+
+def request_tape(
+    player: Path, setup: ClientSetup, dialect: Dialect, prepared: Sequence[WorkloadOperation]
+) -> RequestTape:
+    """Encode the operations for the clients that `setup` describes."""
+    return RequestTape(
+        player, dialect.protocol, requests(prepared, dialect), connections=setup.connections, pipeline=setup.pipeline,
+        rate=setup.rate, is_random=setup.is_random, greeting=dialect.greeting,
+    )  # fmt: skip
 
 
 def run(bench: YcsbBenchmark, rows: Sequence[YcsbRow]) -> dict[YcsbRow, dict[str, list[YcsbRound]]]:
@@ -282,7 +289,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
     selection = parser.add_mutually_exclusive_group()
-    selection.add_argument("--summary", action="store_true", help="the promised figures, including failover")
+    selection.add_argument("--summary", action="store_true", help="the main figures, including failover")
     selection.add_argument("--features", action="store_true", help="the cost of retention, Flask and encryption")
     selection.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
     selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '64 .*: A'")
@@ -330,5 +337,5 @@ def main() -> int:
         parts += [report.comparison(found, [name, names[-1]]) for name in names[:-1]]
     else:
         parts.append(report.tables(found, names))
-    print("\n\n".join(parts))
+    print("\n\n".join(filter(None, [*parts, report.steady_latencies(found)])))
     return 0

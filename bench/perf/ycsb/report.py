@@ -15,7 +15,7 @@ from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
 FEATURE_COLUMNS = ("feature", "reads/s", "ratio", "writes/s", "ratio")
-SUMMARY_COLUMNS = ("figure", "target")
+SUMMARY_COLUMNS = ("figure",)
 """The columns of the summary that precede those of the systems."""
 _PEERS = {"etcd": "http", "Redis": "redis", VALKEY: "redis"}
 """The protocol of the rows in which VaultDB is compared with each system."""
@@ -89,20 +89,31 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
 
 
 def summary(found: YcsbResults, gaps_ms: Mapping[str, Mapping[str, Sequence[float]]], names: Sequence[str]) -> str:
-    """Return the table that sets the measured figures beside their targets, or an empty string if there are none."""
-    lines: list[tuple[str, str, dict[str, str]]] = []
-    for row, (title, target) in SUMMARY.items():
+    """Return the table of the main figures of all systems, or an empty string if there are none."""
+    lines: list[tuple[str, dict[str, str]]] = []
+    for row, title in SUMMARY.items():
         results = found.get(row, {}).items()
         if row.setup.rate:
-            lines.append((f"Read {title}", target, {name: _percentiles(rounds, READ) for name, rounds in results}))
-            lines.append((f"Write {title}", "", {name: _percentiles(rounds, UPDATE) for name, rounds in results}))
+            lines.append((f"Read {title}", {name: _percentiles(rounds, READ) for name, rounds in results}))
+            lines.append((f"Write {title}", {name: _percentiles(rounds, UPDATE) for name, rounds in results}))
         else:
-            lines.append((title, target, {name: f"{per_second(rounds):,.0f}" for name, rounds in results}))
+            lines.append((title, {name: f"{per_second(rounds):,.0f}" for name, rounds in results}))
     for fault, by_name in gaps_ms.items():
         cells = {name: f"{statistics.median(gaps):,.0f} / {max(gaps):,.0f}" for name, gaps in by_name.items()}
-        lines.append((f"Failover (ms): {fault}", "< 1,000", cells))
-    rows = [(title, target, *(cells.get(name, "–") for name in names)) for title, target, cells in lines if cells]
+        lines.append((f"Failover (ms): {fault}", cells))
+    rows = [(title, *(cells.get(name, "–") for name in names)) for title, cells in lines if cells]
     return table([*SUMMARY_COLUMNS, *names], rows) if rows else ""
+
+
+def steady_latencies(found: YcsbResults) -> str:
+    """Return a table of the latencies of the rows that are sent at random times, or an empty string."""
+    lines = [
+        (row, name, _times(rounds, is_read=True), _times(rounds, is_read=False))
+        for row, by_name in found.items()
+        if row.setup.is_random
+        for name, rounds in by_name.items()
+    ]
+    return table(("steady load", "system", "read latency (ms)", "write latency (ms)"), lines) if lines else ""
 
 
 def _percentiles(rounds: Sequence[YcsbRound], kind: str) -> str:

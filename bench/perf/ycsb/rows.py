@@ -7,13 +7,15 @@ from typing import NamedTuple
 from vaultdb.cli.data import workloads
 
 PUT, POST, BOOKING, FIXED = "PUT", "POST /key", "transaction", "2,000 reads and 200 writes a second"
+STEADY = "2,000 reads and 1,000 writes a second"
 WORKLOADS = {
     **workloads.WORKLOADS,
     **dict.fromkeys((PUT, POST, BOOKING), workloads.YcsbWorkload({workloads.UPDATE: 1.0})),
     FIXED: workloads.YcsbWorkload({workloads.READ: 2_000 / 2_200, workloads.UPDATE: 200 / 2_200}),
+    STEADY: workloads.YcsbWorkload({workloads.READ: 2 / 3, workloads.UPDATE: 1 / 3}),
 }
 """The standard YCSB workloads, three that only write (with PUT, with `POST /key`, and with a transaction that books a
-fill), and the mix that is sent at a fixed rate.
+fill), and the mixes that are sent at a fixed rate.
 """
 
 
@@ -33,12 +35,15 @@ class ClientSetup(NamedTuple):
     """The requests per second, or 0 for as many as possible."""
     to_leader: bool = False
     """Whether all requests go to the leader, instead of being spread over the nodes."""
+    is_random: bool = False
+    """Whether the `rate` is sent at random times, with separate connections for reads and writes."""
 
 
 HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
 HTTP_LEADER = ClientSetup("HTTP, 256 connections to the leader", "http", 256, to_leader=True)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
 HTTP_FIXED = ClientSetup("HTTP, fixed rate", "http", 64, rate=2_200)
+HTTP_STEADY = ClientSetup("HTTP, steady load", "http", 400, rate=2_200, is_random=True)
 REDIS = ClientSetup("Redis, 64 connections", "redis", 64)
 REDIS_PIPELINED = ClientSetup("Redis, 64 pipelines of 16", "redis", 64, pipeline=16)
 CLIENT = ClientSetup("Python, 64 calls in flight", "redis", 64, by_client=True)
@@ -86,15 +91,15 @@ ROWS = (
     *(YcsbRow(CLIENT, name) for name in "ABC"),
 )
 SUMMARY = {
-    YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"): ("Reads/s, 64 pipelines of 16", "≥ 150,000"),
-    YcsbRow(HTTP, "C", distribution="uniform"): ("Reads/s, 64 connections", ""),
-    YcsbRow(HTTP, "A"): ("50% reads and 50% writes per second, 64 connections", ""),
-    YcsbRow(HTTP_LEADER, PUT): ("Writes/s, 256 connections to the leader", "≥ 10,000"),
-    YcsbRow(HTTP_SINGLE, PUT): ("Writes/s, one connection", ""),
-    YcsbRow(HTTP_FIXED, FIXED): ("latency (ms), median / p99 / p99.9", "< 1"),
+    YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"): "Reads/s, 64 pipelines of 16",
+    YcsbRow(HTTP, "C", distribution="uniform"): "Reads/s, 64 connections",
+    YcsbRow(HTTP, "A"): "50% reads and 50% writes per second, 64 connections",
+    YcsbRow(HTTP_LEADER, PUT): "Writes/s, 256 connections to the leader",
+    YcsbRow(HTTP_SINGLE, PUT): "Writes/s, one connection",
+    YcsbRow(HTTP_FIXED, FIXED): "latency (ms), median / p99 / p99.9",
 }
-"""The rows of the summary table, with their titles and targets. They are measured on all stores, each of which uses its
-own protocol if it does not speak that of the row.
+"""The rows of the summary table, with their titles. They are measured on all stores, each of which uses its own
+protocol if it does not speak that of the row.
 """
 FEATURE_ROWS = (YcsbRow(HTTP, "C"), YcsbRow(HTTP, PUT))
 """The reads and the writes with which the cost of optional features is measured."""
@@ -102,4 +107,6 @@ ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
+    YcsbRow(HTTP_STEADY, FIXED, distribution="uniform"),
+    YcsbRow(HTTP_STEADY._replace(rate=3_000), STEADY, distribution="uniform"),
 )

@@ -10,7 +10,7 @@ from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb import failover, main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, PUT, REDIS, ROWS, SUMMARY, YcsbRow
+from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, HTTP_STEADY, PUT, REDIS, ROWS, SUMMARY, YcsbRow
 from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest
 from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
@@ -64,11 +64,16 @@ def test_the_summary_has_the_measured_rates_percentiles_and_gaps() -> None:
     assert report.tables(found, NAMES) == ""
     found[YcsbRow(HTTP_LEADER, PUT)] = {"Redis": [round_of(0, 8)], "VaultDB": [round_of(0, 2)]}
     assert report.summary(found, {"kill": {"etcd": [9, 1, 2]}}, NAMES).splitlines()[2:] == [
-        "| Writes/s, 256 connections to the leader | ≥ 10,000 | 1 | – | 4 |",
-        "| Read latency (ms), median / p99 / p99.9 | < 1 | 400.00 / 4000.0 / 8000.0 | 2.00 / 20.0 / 40.0 | – |",
-        "| Write latency (ms), median / p99 / p99.9 |  | 40.00 / 400.0 / 800.0 | 0.20 / 2.0 / 4.0 | – |",
-        "| Failover (ms): kill | < 1,000 | – | 2 / 9 | – |",
+        "| Writes/s, 256 connections to the leader | 1 | – | 4 |",
+        "| Read latency (ms), median / p99 / p99.9 | 400.00 / 4000.0 / 8000.0 | 2.00 / 20.0 / 40.0 | – |",
+        "| Write latency (ms), median / p99 / p99.9 | 40.00 / 400.0 / 800.0 | 0.20 / 2.0 / 4.0 | – |",
+        "| Failover (ms): kill | – | 2 / 9 | – |",
     ]
+
+
+def test_a_steady_load_is_reported_by_its_latencies() -> None:
+    text = report.steady_latencies({YcsbRow(HTTP_STEADY, FIXED): {"this": [round_of(20, 2)]}})
+    assert cells(text, "this") == ["2.00 / 20.0", "0.20 / 2.0"]
 
 
 def test_features_are_compared_with_the_first_system() -> None:
