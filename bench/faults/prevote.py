@@ -53,7 +53,11 @@ def timings(election_ms: int) -> dict[str, str]:
 
 
 def isolate_and_return(
-    cluster: StandaloneCluster, writer: Writer, timeout_ms: int, timeouts: int = TIMEOUTS
+    cluster: StandaloneCluster,
+    writer: Writer,
+    timeout_ms: int,
+    timeouts: int = TIMEOUTS,
+    window_timeouts: int = _WINDOW_TIMEOUTS,
 ) -> ReturnRound:
     """Cut a follower off, reconnect it, and measure the effect on writes. `timeout_ms` is the longest election timeout.
     On return, all nodes are in the same term.
@@ -64,7 +68,7 @@ def isolate_and_return(
     writer.nodes = [node for node in range(cluster.nodes) if node != away]
     cluster.partitions.cut(*cluster.partitions.around(away))
     sleep_ms(timeouts * timeout_ms)
-    window_ms = _WINDOW_TIMEOUTS * timeout_ms
+    window_ms = window_timeouts * timeout_ms
     healed_ns = monotonic_ns()
     cluster.partitions.heal()
     sleep_ms(window_ms)

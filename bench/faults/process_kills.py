@@ -53,13 +53,13 @@ def kill_processes(cluster: LocalCluster, kills: int, processes: Sequence[str], 
         node, process = rng.randrange(cluster.nodes), rng.choice(processes)
         kill_now(cluster.pids(node), process)
         killed_ns = monotonic_ns()
-        _wait_until_served(cluster, node)
+        wait_until_served(cluster, node)
         times.append((monotonic_ns() - killed_ns) / NS_PER_MS)
         print(f"kill {number:3}  {process:9} of node{node} serves again after {times[-1]:6.0f} ms", flush=True)
     return times
 
 
-def _wait_until_served(cluster: LocalCluster, node: int) -> None:
+def wait_until_served(cluster: LocalCluster, node: int) -> None:
     """Wait until the node can execute a write. The write deletes a missing key, so it goes through the log but adds no
     revision. A read would not do, because a leader's api process answers reads for as long as its lease lasts, even if
     the consensus process is down.

@@ -126,7 +126,11 @@ class Cluster(ABC):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        try:
+            self.close()
+        except KeyboardInterrupt:  # Ctrl-C during the cleanup must not leave nodes running.
+            self.close()
+            raise
 
     def leader(
         self, *, but: int | None = None, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS

@@ -15,7 +15,7 @@ from typing import IO
 
 import psutil
 
-from bench.harness.cluster import ROOT, LocalCluster, kill_now, wait_until
+from bench.harness.cluster import LocalCluster, kill_now, wait_until
 from bench.harness.partition import Partitions
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
@@ -65,7 +65,7 @@ class StandaloneCluster(LocalCluster):
 
     def program_of(self, _node: int) -> Path:
         """Return the checkout that the node runs."""
-        return ROOT
+        return self._program
 
     # Starting and stopping.
 

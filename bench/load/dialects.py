@@ -129,6 +129,14 @@ class HttpPostDialect(HttpDialect):
         return self.post(keys)
 
 
+class HttpQueuedDialect(HttpDialect):
+    """Encodes asynchronous writes of one key, which the leader acknowledges before it has replicated them."""
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        (key,) = keys
+        return http_request("PUT", f"/key/{key}?ack=queued", value_of(key))
+
+
 class RespDialect:
     """Encodes requests for the native port (Redis protocol) of VaultDB, where database 2 serves stale reads."""
 

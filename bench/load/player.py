@@ -113,7 +113,7 @@ class RequestTape:
         is_random: bool = False,
         greeting: str = "",
     ) -> None:
-        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc, redis,
+        """`program` comes from `compile_player`, and reads a temporary file. `protocol` is http, grpc, redis,
         or waitaof, which is redis with a WAITAOF after each pipeline that writes. With a `rate`, that many requests are
         sent per second; with `is_random`, at random times, and with half of the connections reserved for writes.
         `greeting` is sent first on each connection. With grpc, `connections` is the number of concurrent
@@ -128,7 +128,7 @@ class RequestTape:
             entries.extend((at, request.kind | request.is_part << 16 | request.is_write << 24))
             at += len(request.text)
         entries.extend((at, 0))
-        self._file = NamedTemporaryFile(dir=program.parent)  # noqa: SIM115
+        self._file = NamedTemporaryFile()  # noqa: SIM115
         self._file.write(entries)
         self._file.writelines(request.text for request in all_requests)
         self._file.flush()

@@ -132,13 +132,16 @@ class SteadyLoad(ABC):
     async def _attempt(self, node: int, method: str, key: str, value: str) -> Response:
         idle = self._idle.setdefault(node, [])
         connection = idle.pop() if idle else self._cluster.connection(node, self._attempt_timeout_s)
-        body = value.encode() if method == "PUT" else b""
-        response = await connection.request(method, f"/key/{key}", body, (("Accept", "application/octet-stream"),))
+        response = await self._send(connection, method, key, value)
         if len(idle) < _CONNECTIONS_MAX:
             idle.append(connection)
         else:
             connection.close()
         return response
+
+    async def _send(self, connection: Connection, method: str, key: str, value: str) -> Response:
+        body = value.encode() if method == "PUT" else b""
+        return await connection.request(method, f"/key/{key}", body, (("Accept", "application/octet-stream"),))
 
     def _avoid(self, node: int) -> None:
         """Take a node that has failed out of the rotation for a second, if that is enabled and others remain."""
@@ -206,6 +209,19 @@ class Writer(SteadyLoad):
         _, key, value = prepared
         self.acknowledged[key] = value
         self.latest = key, value
+
+
+class Incrementer(Writer):
+    """Increments a new counter with each request, and retries with an idempotency key. Each counter must end at 1, so
+    `lost_writes` also finds the writes that were executed twice.
+    """
+
+    def _prepare(self, number: int) -> tuple[str, str, str]:
+        return "POST", f"counter/{number}", "1"
+
+    async def _send(self, connection: Connection, method: str, key: str, value: str) -> Response:
+        body = f'{{"by": {value}}}'.encode()
+        return await connection.request(method, f"/key/{key}/increment", body, (("Idempotency-Key", key),))
 
 
 class Reader(SteadyLoad):
