@@ -16,6 +16,7 @@ help: ## list these targets
 	@sed -n 's/^\([a-z-]*\):.* ## /\1:/p' Makefile | awk -F: '{ printf "make %-13s %s\n", $$1, $$2 }'
 	@echo
 	@echo "$(BIN)/python -m bench             lists all benchmarks and fault campaigns"
+	@echo "./test_cluster.sh                     checks the promised figures on this machine"
 	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
 	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
@@ -106,7 +107,7 @@ FULL ?=
 COMPARE ?=
 ROWS ?=
 KEPT ?=
-bench: $(VENV)/dev.stamp ## measure the promised figures, compared with etcd, Redis and Valkey
+bench: $(VENV)/dev.stamp ## measure the main figures, compared with etcd, Redis and Valkey
 	$(BIN)/python -m bench ycsb $(if $(ROWS),--rows "$(ROWS)",$(if $(FULL),--full,--summary)) \
 	  $(if $(COMPARE),--compare $(COMPARE)) $(if $(KEPT),--kept)
 

@@ -1,6 +1,7 @@
 """Benchmarks and fault campaigns. `python -m bench` lists them, and `python -m bench NAME` runs one.
 
     __main__.py   the table of all names
+    promises/     checks every promised figure with the other packages; test_cluster.sh runs it
     perf/         benchmarks of throughput, latency and memory
     faults/       campaigns that each inject one kind of fault and check a guarantee
     chaos/        the campaign that injects all kinds of faults at once

@@ -41,6 +41,8 @@ class Benchmark(NamedTuple):
 _ON_COMPILED_BUILD = "Performance of a cluster"
 GROUPS = {
     _ON_COMPILED_BUILD: {
+        "promises": Benchmark("promises.main", "checks every promised figure, as ./test_cluster.sh does"),
+        "capacity": Benchmark("perf.capacity", "CPU time per request, and the rates of five hosts", _COMPILER),
         "ycsb": Benchmark(
             "perf.ycsb.main", "YCSB workloads, beside other stores or a commit", (*_OTHER_STORES, *_COMPILER)
         ),

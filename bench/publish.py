@@ -2,12 +2,13 @@
 
     python -m bench publish benchmarks
     python -m bench publish reliability [--sections Failover]
+    python -m bench publish docs/getting-started/sizing.md
     python -m bench publish path/to/copy.md
 
 In each section that has a table, every `python -m bench NAME` in backticks is run, and the tables that these commands
 print replace those of the section. The line below the section's heading then names the release, its build and the
-machine. The README's table of rates is copied from the benchmarks page. Other text never changes, so compare it with
-the new figures.
+machine. The README's tables of promises and rates are copied from the benchmarks page. Other text never changes, so
+compare it with the new figures.
 
 Results are written even if a command fails, as it does when it misses a target, unless rows are missing. The exit
 status is 0 only if all commands succeeded; otherwise, read their output before you commit the page.
@@ -31,6 +32,7 @@ from bench.harness.builds import ROOT, is_compiled
 from bench.harness.results import plain_parser
 from bench.perf.trading_day import report as trading_day
 from bench.perf.ycsb.main import sync_p50_ms
+from bench.promises import report as promises
 from bench.scorecard import page as scorecard
 from vaultdb import __version__
 
@@ -145,7 +147,8 @@ def main() -> int:
         except ValueError as error:
             problems.append(f"{heading!r} is unchanged: {error}")
     if page == PAGES["benchmarks"]:
-        README.write_text(with_current_rates(README.read_text("utf-8"), page.read_text("utf-8")), "utf-8")
+        text = page.read_text("utf-8")
+        README.write_text(promises.updated_readme(with_current_rates(README.read_text("utf-8"), text), text), "utf-8")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -1,0 +1,189 @@
+"""Measures the promised rates and latencies, with the load generator and the client setups of the YCSB benchmark."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from bench.faults.process_kills import wait_until_served
+from bench.harness.cluster import LocalCluster
+from bench.load.dialects import (
+    KEYS_PER_REQUEST,
+    KINDS,
+    Dialect,
+    HttpDialect,
+    HttpQueuedDialect,
+    RespDialect,
+    WorkloadOperation,
+    key_of,
+)
+from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
+from bench.perf.ycsb.main import KEYS, operations, request_tape
+from bench.perf.ycsb.rows import (
+    FIXED,
+    HTTP,
+    HTTP_LEADER,
+    HTTP_SINGLE,
+    HTTP_STEADY,
+    PUT,
+    REDIS_PIPELINED,
+    ClientSetup,
+    YcsbRow,
+)
+from bench.promises.report import MissingTool, Result, Violation
+from vaultdb.cli.data.workloads import READ, UPDATE
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+
+READS = "C"
+"""The YCSB workload that only reads."""
+RATE_S, SINGLE_S, STEADY_S = 4.0, 2.0, 8.0
+"""The durations of a full load, of one client's load, and of the steady load."""
+_SINGLE_UNCACHED_READS = 2_000
+
+_WRITES, _CACHED, _WRITE = "10,000 writes a second", "A cached read under 1 ms", "A write within 15 ms"
+_UNCACHED = "A read from RocksDB under 2 ms"
+_SINGLE, _STEADY = "one client: at a follower", "steady load: 2,000 reads and 200 writes a second"
+ROWS = (
+    (_WRITES, "asynchronous: 256 connections to the leader"),
+    (_WRITES, "pipelined: committed, 64 pipelines of 16"),
+    (_WRITES, "one at a time: committed, 256 connections to the leader"),
+    ("150,000 reads a second", "pipelined: linearizable, 64 pipelines of 16 to five nodes"),
+    ("Follower reads give 15 times the throughput", "64 connections, against reads through the leader's log"),
+    *((promise, load) for promise in (_CACHED, _UNCACHED, _WRITE) for load in (_SINGLE, _STEADY)),
+)
+
+
+class LoadedCluster:
+    """Fills a running cluster with KEYS keys, and sends it loads. A failed request or wrong reply raises Violation."""
+
+    def __init__(self, cluster: LocalCluster, player: Path) -> None:
+        self.cluster = cluster
+        self._player = player
+        self.keys = [key_of(record) for record in range(KEYS)]
+        self.workloads = {
+            name: operations(YcsbRow(HTTP_SINGLE, name, distribution="uniform"), KEYS, KEYS)
+            for name in (READS, PUT, FIXED)
+        }
+        groups = (self.keys[at : at + KEYS_PER_REQUEST] for at in range(0, KEYS, KEYS_PER_REQUEST))
+        writes = [TapeRequest(0, HttpDialect().write(group)) for group in groups]
+        self.play(HTTP, RequestTape(player, "http", writes, connections=8), 0)
+        self.applied_revision()
+
+    def followers(self) -> list[int]:
+        return sorted(set(range(self.cluster.nodes)) - {self.cluster.leader()})
+
+    def applied_revision(self) -> int:
+        """Wait until every node has applied all acknowledged writes, and return the revision."""
+        for node in range(self.cluster.nodes):
+            wait_until_served(self.cluster, node)
+        return int(self.cluster.full_status(0)["revision"])
+
+    def tape(
+        self, setup: ClientSetup, work: str | list[WorkloadOperation], dialect: Dialect | None = None
+    ) -> RequestTape:
+        """Encode `work`, which is the name of a workload or a list of operations."""
+        dialect = dialect or (HttpDialect() if setup.protocol == "http" else RespDialect())
+        return request_tape(self._player, setup, dialect, self.workloads[work] if isinstance(work, str) else work)
+
+    def play(self, setup: ClientSetup, tape: RequestTape, seconds: float, nodes: Sequence[int] = ()) -> PlayResult:
+        """Send the tape to `nodes`. By default, a single client uses a follower, and others do as `setup` says."""
+        if setup.to_leader:
+            nodes = [self.cluster.leader()]
+        elif not nodes:
+            nodes = self.followers() if setup.connections == 1 else range(self.cluster.nodes)
+        port = "http" if setup.protocol == "http" else "native"
+        played = tape.play([self.cluster.ports(node)[port] for node in nodes], seconds)
+        if played.faults:
+            raise Violation(played.faults[0])
+        return played
+
+    def run(self, setup: ClientSetup, work: str | list[WorkloadOperation], seconds: float) -> PlayResult:
+        return self.play(setup, self.tape(setup, work), seconds)
+
+
+@contextmanager
+def loaded_cluster() -> Iterator[LoadedCluster]:
+    """Compile the load generator, and run five nodes with data. Raises MissingTool without a working compiler."""
+    with TemporaryDirectory(prefix="vdb") as directory:
+        try:
+            player = compile_player(Path(directory))
+        except (OSError, subprocess.CalledProcessError) as error:
+            raise MissingTool("needs a C compiler (apt install gcc)") from error
+        with LocalCluster() as cluster:
+            yield LoadedCluster(cluster, player)
+
+
+def measure() -> Iterator[Result]:
+    """Yield the result of each of ROWS."""
+    with loaded_cluster() as loaded:
+        yield _write_rate(loaded, HTTP_LEADER, HttpQueuedDialect())
+        yield _write_rate(loaded, REDIS_PIPELINED)
+        yield _write_rate(loaded, HTTP_LEADER)
+        yield _rate(loaded.run(REDIS_PIPELINED, READS, RATE_S).per_second, 150_000)
+        yield _follower_reads(loaded)
+        yield _latency(loaded.run(HTTP_SINGLE, READS, SINGLE_S), READ, 1)
+        steady = loaded.run(HTTP_STEADY, FIXED, STEADY_S)
+        yield _latency(steady, READ, 1)
+        yield from _uncached_reads(loaded)
+        yield _latency(loaded.run(HTTP_SINGLE, PUT, SINGLE_S), UPDATE, 15)
+        yield _latency(steady, UPDATE, 15)
+
+
+def _write_rate(loaded: LoadedCluster, setup: ClientSetup, dialect: Dialect | None = None) -> Result:
+    """Count the writes by the revisions that they add, over the time until all nodes have applied them."""
+    tape, term = loaded.tape(setup, PUT, dialect), loaded.cluster.full_status(0)["term"]
+    before, begun_ns = loaded.applied_revision(), monotonic_ns()
+    acknowledged = loaded.play(setup, tape, RATE_S).answers
+    applied = loaded.applied_revision() - before
+    seconds = (monotonic_ns() - begun_ns) / NS_PER_S
+    # Asynchronous writes are guaranteed only as long as the leader stays the same.
+    may_differ = isinstance(dialect, HttpQueuedDialect) and loaded.cluster.full_status(0)["term"] != term
+    if applied != acknowledged and not may_differ:
+        raise Violation(f"{acknowledged:,} writes were acknowledged, but {applied:,} were applied")
+    return _rate(applied / seconds, 10_000)
+
+
+def _follower_reads(loaded: LoadedCluster) -> Result:
+    local = loaded.play(HTTP, loaded.tape(HTTP, READS), RATE_S, loaded.followers()).per_second
+    through_log = loaded.tape(HTTP, READS, HttpDialect("log"))
+    logged = loaded.play(HTTP, through_log, RATE_S, [loaded.cluster.leader()]).per_second
+    if not logged:
+        return Result("no reply in time", is_met=False)
+    return Result(f"{local / logged:.1f} times ({local:,.0f}/s against {logged:,.0f}/s)", local >= 15 * logged)
+
+
+def _uncached_reads(loaded: LoadedCluster) -> Iterator[Result]:
+    """Restart the nodes, which empties their caches and memtables, and then use no key twice."""
+    cluster = loaded.cluster
+    cluster.stop()
+    cluster.start()
+    loaded.applied_revision()
+
+    def cache_misses() -> int:
+        return sum(cluster.full_status(node)["storage"]["cache"]["misses"] for node in range(cluster.nodes))
+
+    first, others = loaded.keys[:_SINGLE_UNCACHED_READS], loaded.keys[_SINGLE_UNCACHED_READS:]
+    single = [WorkloadOperation(READ, key) for key in first]
+    steady = [WorkloadOperation(one.kind, key) for one, key in zip(loaded.workloads[FIXED], others, strict=False)]
+    for setup, work, seconds in ((HTTP_SINGLE, single, 0.0), (HTTP_STEADY, steady, STEADY_S)):
+        revision, misses = loaded.applied_revision(), cache_misses()
+        played = loaded.run(setup, work, seconds)
+        misses = cache_misses() - misses
+        reads = played.answers - (loaded.applied_revision() - revision)
+        if misses < reads:
+            yield Result(f"invalid (only {misses:,} of {reads:,} reads missed the cache)", is_met=False)
+        else:
+            yield _latency(played, READ, 2)
+
+
+def _rate(per_second: float, promised: int) -> Result:
+    return Result(f"{int(per_second):,}/s", per_second >= promised)
+
+
+def _latency(played: PlayResult, kind: str, promised_ms: float) -> Result:
+    if (times := played.kinds.get(KINDS.index(kind))) is None:
+        return Result("no reply in time", is_met=False)
+    return Result(f"{times.p50_ms:.2f} ms (p99 {times.p99_ms:.1f} ms)", times.p50_ms < promised_ms)
