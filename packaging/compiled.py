@@ -22,9 +22,11 @@ from typing import Any
 ROOT = Path(__file__).parent.parent
 COMPILED = (
     *("raft", "kv", "btree", "wire", "storage", "consensus"),
-    *(f"api/gateway/{name}" for name in ("writes", "stages", "ipc/batcher", "ipc/channel", "ipc/link")),
+    *(f"api/gateway/{name}" for name in ("reads", "writes", "stages", "ipc/batcher", "ipc/channel", "ipc/link")),
+    *(f"runtime/{name}" for name in ("histograms", "loop_timer")),
     *(f"api/model/{name}" for name in ("callbacks", "operations")),
     *(f"api/http/{name}" for name in ("fast_path", "handler", "protocol/head", "protocol/responses")),
+    *(f"api/http/operations/{name}" for name in ("reads", "writes")),
     *(f"api/http/server/{name}" for name in ("connection", "connections", "request", "request_cache", "state")),
     *(f"api/resp/{name}" for name in ("connection", "dispatcher", "merging", "parser", "pipeline", "writer")),
     *(f"api/resp/txn/{name}" for name in ("attempt", "buffer", "commits", "optimistic", "pages", "scheduler")),
@@ -34,7 +36,6 @@ COMPILED = (
 """The packages and modules that are compiled, relative to vaultdb/."""
 SOURCES = (
     "vaultdb/consensus/interfaces.py",  # protocols that tests implement with fakes
-    "vaultdb/raft/protocol.py",
     "vaultdb/wire/ipc.py",  # mypyc cannot compile msgspec's Structs
     "vaultdb/raft/messages.py",
     "vaultdb/raft/state.py",

@@ -33,17 +33,17 @@ class LeaseLength:
         """The interval between heartbeats. While leases are in use, three are sent during each promise."""
         self.is_renewed = False
         """Whether a quorum has extended the leader's lease since the latest heartbeats were sent."""
-        self._wanted_us = self._renewed_us = self._promised_us = 0
+        self._wanted_us = self._asked_us = self._renewed_us = self._promised_us = 0
 
-    def choose(self, *, is_leasing: bool, may_vary: bool) -> None:
+    def choose(self, now_us: int, *, is_leasing: bool, may_vary: bool) -> None:
         """Set the length and the interval for the heartbeats that are about to be sent."""
         config = self._config
         if not (is_leasing and may_vary):
             self._wanted_us = self._renewed_us = 0
-        ticks, self.lease_us = config.promise_for(self._wanted_us)
+        _, self.lease_us = config.promise_for(self._wanted_us)
         self.longest_us = max(self.longest_us, self.lease_us)
-        self.heartbeat_ticks = min(config.heartbeat_ticks, max(1, ticks // 3)) if is_leasing else config.heartbeat_ticks
-        self.is_renewed = False
+        self.heartbeat_ticks = self._interval_for(self.lease_us) if is_leasing else config.heartbeat_ticks
+        self._asked_us, self.is_renewed = now_us, False
         self._wanted_us = min(self._wanted_us, self.lease_us) * (_DECAY - 1) // _DECAY
 
     def record_delay(self, delay_us: int) -> None:
@@ -57,3 +57,9 @@ class LeaseLength:
             if self._renewed_us:
                 self.record_delay(now_us - self._renewed_us - self.lease_us // 2)
             self._promised_us, self._renewed_us, self.is_renewed = promised_us, now_us, True
+            # The followers' own settings may allow less than was asked for.
+            self.heartbeat_ticks = self._interval_for(min(self.lease_us, promised_us - self._asked_us))
+
+    def _interval_for(self, lease_us: int) -> int:
+        promise_ticks, _ = self._config.promise_for(lease_us)
+        return min(self._config.heartbeat_ticks, max(1, promise_ticks // 3))

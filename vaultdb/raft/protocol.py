@@ -249,7 +249,7 @@ class Protocol:
             if self.wants_lease:
                 self.rounds.keep_lease()
             is_leasing = self.rounds.wants_lease and self.config.lease_us > 0
-            self.replication.set_leasing(is_leasing, may_vary=self.varies_leases)
+            self.replication.set_leasing(is_leasing, self.now_us, may_vary=self.varies_leases)
             self.rounds.heartbeat_sent()
             lease_from_us = self.now_us if is_leasing else 0
             self.outbox += self.replication.heartbeats(self.rounds.running_number, lease_from_us)

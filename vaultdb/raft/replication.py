@@ -146,9 +146,9 @@ class Replication:
         self._quiet_elapsed += ticks
         self._check_elapsed += ticks
 
-    def set_leasing(self, is_leasing: bool, *, may_vary: bool) -> None:
+    def set_leasing(self, is_leasing: bool, now_us: int, *, may_vary: bool) -> None:
         self.is_leasing = is_leasing
-        self.lease_length.choose(is_leasing=is_leasing, may_vary=may_vary)
+        self.lease_length.choose(now_us, is_leasing=is_leasing, may_vary=may_vary)
 
     @property
     def is_heartbeat_due(self) -> bool:

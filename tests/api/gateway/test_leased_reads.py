@@ -11,6 +11,7 @@ import pytest
 from tests.api.links import ScriptedNode, read_one, turn
 from vaultdb.api.gateway import reads
 from vaultdb.api.model.levels import LATEST, LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.node import read
 from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
@@ -151,6 +152,27 @@ def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision
         assert gateway.read_cached([KEY], ConsistencyLevel("bounded", 10)) is None
         leader.publish(LONG_US, 7, keys=[KEY])
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
+
+    at_leader(scenario)
+
+
+@pytest.mark.parametrize("obstacle", [None, "marked", "missing", "expiring", "lapsed", "incomplete"])
+def test_an_uncached_read_waits_for_a_commit_only_if_that_may_change_its_keys(at_leader: Any, obstacle: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        leader.publish(LONG_US, 6, keys=[b"b" if obstacle == "marked" else b"other"], committed=5)
+        pending = read(leader.gateway, [b"a", b"b"], LINEARIZABLE)
+        await turn()
+        number, index, *_ = leader.storage.take(ipc.Read)
+        assert index == 0
+        if obstacle == "lapsed":
+            leader.lease.withdraw()
+        second = {"missing": [None], "expiring": [[b"old", 2, 9_000, 0]], "incomplete": []}.get(obstacle, [[b"old", 2]])
+        leader.storage.send(ipc.Values, number, 5, 5, [[b"old", 1], *second])
+        if obstacle:
+            number, index, *_ = leader.storage.take(ipc.Read)
+            assert index == 6
+            leader.storage.send(ipc.Values, number, 6, 6, [[b"old", 1], [b"new", 6]])
+        assert (await pending).found[1][0] == (b"new" if obstacle else b"old")
 
     at_leader(scenario)
 

@@ -84,6 +84,14 @@ def test_the_wait_ends_if_the_others_send_nothing_and_is_not_repeated(cluster: C
     assert in_turn(cluster, [leader] * 2) == [1, 2]
 
 
+@pytest.mark.parametrize("is_contended", [False, True])
+def test_single_writes_wait_for_each_other_only_while_cpu_time_is_short(cluster: Cluster, is_contended: bool) -> None:
+    cluster.leader().driver.parts.router.group_commit.is_contended = is_contended
+    assert in_turn(cluster, cluster.members, ONE) == [1, 2, 3, 4, 5], "a lone client never waits"
+    all_at_once(cluster, ONE)
+    assert in_turn(cluster, cluster.members, ONE)[-1] == (1 if is_contended else 5)
+
+
 def test_a_quick_leader_does_not_wait(cluster: Cluster) -> None:
     leader = crowded(cluster)
     leader.turn_ms = 0

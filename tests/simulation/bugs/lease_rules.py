@@ -78,4 +78,7 @@ RULES: dict[str, list[Plant]] = {
         lease_lengths.a_shorter_promise_replaces_a_longer_one,
         lease_lengths.a_shorter_grant_replaces_a_longer_one,
     ],
+    "18. Values that were fetched ahead of the read index are checked like cached ones.": [
+        read_path.an_uncached_read_ignores_the_marks,
+    ],
 }

@@ -149,6 +149,11 @@ def a_holder_hears_of_a_commit_lazily(patches: Patches) -> None:
 
 
 @path_bug()
+def an_uncached_read_ignores_the_marks(patches: Patches) -> None:
+    patches.setattr(ReadBatcher, "_are_current", lambda *_: True)
+
+
+@path_bug()
 def a_missing_key_goes_by_its_mark(patches: Patches) -> None:
     """An append creates its key without a mark, and clients rely on the revision of such a read."""
     patches.edit(SharedLease, "are_current", "value is None or (len(value)", "(len(value or ())")

@@ -15,6 +15,8 @@ from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
 
+_QUEUED = WriteResult(0, 0, queued=True)
+
 
 class ProposeMessage(Struct, eq=False):
     """A `PendingMessage` of kind Propose, which carries a batch of commands."""
@@ -45,7 +47,7 @@ class ProposeMessage(Struct, eq=False):
         the writes complete after the commit, like ordinary ones.
         """
         if reply.accepted:
-            self.complete(self.requests, lambda: WriteResult(0, 0, queued=True))
+            self.complete(self.requests, lambda: _QUEUED)
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
         self.complete(self.requests, error)

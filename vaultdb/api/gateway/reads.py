@@ -1,6 +1,6 @@
 """Reads keys. A linearizable or bounded read gets a read index from consensus, and then the values at that index from
 storage. A session or stale read only needs storage. While the node holds a read lease or the leader's lease, the index
-comes from shared memory instead (wire/lease.py), and cached values are returned at once unless a write to one of their
+comes from shared memory instead (wire/lease.py), and a read need not wait for it unless a write to one of its
 keys is pending.
 
 Reads with the same staleness bound share one index query. A read only uses an index that was requested after it arrived
@@ -14,14 +14,14 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
-
-from msgspec import Struct
+from typing import Any
 
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel, MakeRequest
+from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel
 from vaultdb.api.gateway.ipc.query import storage_timeout_message
+from vaultdb.api.gateway.pending_reads import ClientRead, ErrorFactory, ReadQuery
 from vaultdb.api.gateway.readiness import Readiness
-from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
+from vaultdb.api.gateway.stages import CONSENSUS, CURRENT_TIMER, STORAGE
 from vaultdb.api.model.callbacks import resolve, run_callbacks
 from vaultdb.api.model.levels import CONSENSUS_LEVELS, LINEARIZABLE, NO_BOUND, ConsistencyLevel
 from vaultdb.api.model.results import OnValues, ReadIndex, ReadValues
@@ -60,46 +60,6 @@ _UNCONFIRMED = "no leader confirmed the read in time"
 
 _make_tuple = tuple.__new__
 """Creates a named tuple from all its fields. That takes half as long as calling the class, which runs Python code."""
-
-_ErrorFactory = Callable[[], Exception]
-"""Creates a new error for each read, because a shared exception would accumulate tracebacks."""
-
-
-class ClientRead(Struct):
-    """One caller's read of one or more keys from a consistent state."""
-
-    keys: Sequence[bytes]
-    level: ConsistencyLevel
-    callback: OnValues
-    times: Histogram
-    started_ns: int
-    stages: StageTimer | None = None
-
-    def record_latency(self, now_ns: int) -> None:
-        self.times.observe(now_ns - self.started_ns, len(self.keys))
-        if self.stages is not None:
-            self.stages.enter(API, now_ns)
-
-
-class ReadQuery(Struct, eq=False):
-    """A `PendingMessage` that serves many reads. Unlike `IpcQuery` it uses callbacks, which are faster than a
-    future.
-    """
-
-    deadline_ns: int
-    request: MakeRequest
-    resend_after_ns: int | None
-    on_reply: Callable[..., None]
-    on_rejected: Callable[[_ErrorFactory], None]
-    timeout_message: Callable[[bool], str]
-    """Returns the error message for a timeout, given whether the query was sent."""
-    sent_ns: int = 0
-
-    def is_awaited(self) -> bool:
-        return True
-
-    def expire(self, sent: bool) -> None:
-        self.on_rejected(partial(Unavailable, self.timeout_message(sent)))
 
 
 class ReadBatcher:
@@ -270,6 +230,8 @@ class ReadBatcher:
             if (index := self._leased_index()) is not None:
                 reads = self._waiting.pop(NO_BOUND)
                 self.local += sum([len(read.keys) for read in reads])
+                if not index.is_committed:
+                    reads = self._fetch_uncached(reads, index, deadline_ns)
                 self._serve(reads, index, deadline_ns)
         now_ns = monotonic_ns()
         for staleness_ms in [*self._waiting]:
@@ -295,12 +257,30 @@ class ReadBatcher:
         committed = self._lease.committed
         return None if index > committed == self._stalled_commit else ReadIndex(index, 0, index <= committed)
 
+    def _fetch_uncached(self, reads: list[ClientRead], index: ReadIndex, deadline_ns: int) -> list[ClientRead]:
+        """Fetch the values that are not cached without waiting for the commit of `index`, which probably concerns other
+        keys. Return the remaining reads.
+        """
+        cache = self._cache
+        for read in reads:
+            if read.level == LINEARIZABLE and cache is not None and cache.lookup(read.keys, 0, 0) is None:
+                read.skipped_index = index
+        self._fetch(deadline_ns, [read for read in reads if read.skipped_index], ReadIndex(0, 0))
+        return [read for read in reads if not read.skipped_index]
+
+    def _are_current(self, keys: Sequence[bytes], found: list[Any], applied_index: int) -> bool:
+        """Return whether the lease shows that no entry after `applied_index` changes the values of `keys`."""
+        lease = self._lease
+        if lease is None or len(found) < len(keys) or lease.index(boot_ns() // NS_PER_US) is None:
+            return False
+        return lease.are_current(keys, found, applied_index)
+
     def _request_index(self, staleness_ms: int, reads: list[ClientRead], deadline_ns: int) -> None:
         def callback(index: ReadIndex) -> None:
             self._release_waiting(staleness_ms)
             self._serve(reads, index, deadline_ns)
 
-        def fail(error: _ErrorFactory) -> None:
+        def fail(error: ErrorFactory) -> None:
             self._release_waiting(staleness_ms)
             self._fail(reads, error)
 
@@ -330,7 +310,7 @@ class ReadBatcher:
         staleness_ms: int,
         deadline_ns: int,
         callback: Callable[[ReadIndex], None],
-        fail: Callable[[_ErrorFactory], None],
+        fail: Callable[[ErrorFactory], None],
         margin_ns: int = 0,
     ) -> None:
         """Get a read index and call `callback` with it, or call `fail`. A linearizable read takes the index from the
@@ -349,7 +329,7 @@ class ReadBatcher:
         staleness_ms: int,
         deadline_ns: int,
         callback: Callable[[ReadIndex], None],
-        fail: Callable[[_ErrorFactory], None],
+        fail: Callable[[ErrorFactory], None],
         margin_ns: int = 0,
     ) -> None:
         """Get a read index that is valid for all reads that have arrived so far, and call `callback` with it, or call
@@ -405,7 +385,7 @@ class ReadBatcher:
             self._query_storage(deadline_ns, group, index, min_revision)
 
     def _query_storage(self, deadline_ns: int, reads: list[ClientRead], index: ReadIndex, min_revision: int) -> None:
-        def on_rejected(error: _ErrorFactory) -> None:
+        def on_rejected(error: ErrorFactory) -> None:
             if index.is_committed or self._lease is None:
                 self._fail(reads, error)
             else:
@@ -427,7 +407,7 @@ class ReadBatcher:
 
     def _on_values(self, deadline_ns: int, reads: list[ClientRead], index: ReadIndex, reply: ipc.Values) -> None:
         """Handle the values that storage has read. They may cover only the first keys if the message was full. Reads
-        that got no values are retried.
+        that got no values are retried, and so are those that must wait for the read index after all.
         """
         if not reply.applied_index and index.age_ms is None:  # consensus was not asked for an index
             self._fail(reads, self.no_state_error)
@@ -438,6 +418,10 @@ class ReadBatcher:
         for read in reads:
             found = reply.values[begin : begin + len(read.keys)]
             begin += len(read.keys)
+            if read.skipped_index is not None:  # All reads of the message have skipped the same index.
+                index, read.skipped_index = read.skipped_index, None
+                if reply.applied_index < index.index and not self._are_current(read.keys, found, reply.applied_index):
+                    found = []
             if read.keys and not found:
                 retries.append(read)
             else:
@@ -453,7 +437,7 @@ class ReadBatcher:
             read.record_latency(now_ns)
         run_callbacks([(read.callback, values, None) for read, values in completed])
 
-    def _fail(self, reads: Sequence[ClientRead], error: _ErrorFactory) -> None:
+    def _fail(self, reads: Sequence[ClientRead], error: ErrorFactory) -> None:
         self.in_flight -= len(reads)
         self.failed += len(reads)
         now_ns = monotonic_ns()

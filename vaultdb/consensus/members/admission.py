@@ -91,8 +91,18 @@ quorum.
 """
 _ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
     PeerTrust.REQUESTS_ONLY: frozenset(
-        {VoteRequest, Append, Heartbeat, LongLeaseHeartbeat, InstallSnapshot, Offer, TimeoutNow}
-        | {Hello, VersionAnnouncement, PublicKeys}
+        {
+            VoteRequest,
+            Append,
+            Heartbeat,
+            LongLeaseHeartbeat,
+            InstallSnapshot,
+            Offer,
+            TimeoutNow,
+            Hello,
+            VersionAnnouncement,
+            PublicKeys,
+        }
     ),
     PeerTrust.IGNORED: frozenset({Hello, VersionAnnouncement}),
     PeerTrust.FOREIGN: frozenset(),
