@@ -1,5 +1,5 @@
-"""The messages and internal keys that release 0.6.0 adds keep their bytes, because nodes of different releases exchange
-them during an upgrade.
+"""The messages and internal keys that were added since release 0.5.0 keep their bytes, because nodes of different
+releases exchange them during an upgrade.
 """
 
 from vaultdb.api.model.holds import hash_held_keys
@@ -8,6 +8,7 @@ from vaultdb.api.resp.pubsub.events import parse_record, record_message
 from vaultdb.api.resp.pubsub.notifier import LISTENERS_KEY
 from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.peers import format as peer_format
+from vaultdb.raft.messages import Heartbeat, LongLeaseHeartbeat
 
 SENDER = peer_format.Sender("c", "i", 0, 1, 2, 3, 4)
 INTERNAL = b"\xff" * 4_097
@@ -22,6 +23,12 @@ def test_the_identification_of_a_peer() -> None:
 def test_the_report_of_broken_links() -> None:
     frame = bytes.fromhex("9a03a163a16900010203040191952300a9756e72656163686564920203c2")
     assert peer_format.decode(frame).items == [peer_format.Admin(0, UNREACHED, [2, 3], False)]
+
+
+def test_the_heartbeats_for_usual_and_long_leases() -> None:
+    frame = bytes.fromhex("9a03a163a169000102030401929704000102030405980d000102030405ce00038a40")
+    heartbeats = [Heartbeat(0, 1, 2, 3, 4, 5), LongLeaseHeartbeat(0, 1, 2, 3, 4, 5, 232_000)]
+    assert (peer_format.encode(SENDER, 1, heartbeats), peer_format.decode(frame).items) == (frame, heartbeats)
 
 
 def test_the_hash_of_a_held_key() -> None:
