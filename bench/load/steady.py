@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -216,12 +217,19 @@ class Incrementer(Writer):
     `lost_writes` also finds the writes that were executed twice.
     """
 
+    wrong_replies = 0
+
     def _prepare(self, number: int) -> tuple[str, str, str]:
         return "POST", f"counter/{number}", "1"
 
     async def _send(self, connection: Connection, method: str, key: str, value: str) -> Response:
         body = f'{{"by": {value}}}'.encode()
-        return await connection.request(method, f"/key/{key}/increment", body, (("Idempotency-Key", key),))
+        response = await connection.request(method, f"/key/{key}/increment", body, (("Idempotency-Key", key),))
+        if response.status == 200:
+            self.wrong_replies += str(json.loads(response.body).get("value")) != value
+        else:
+            self.wrong_replies += response.status not in (429, 503, 504, 507)
+        return response
 
 
 class Reader(SteadyLoad):

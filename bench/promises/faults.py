@@ -64,6 +64,8 @@ class CheckedLoad:
         self._cluster.digests()
         if wrong := lost_writes(self._cluster, self.writer):
             raise Violation(f"acknowledged writes were lost or executed twice: {len(wrong):,}, including {wrong[0]}")
+        if self.writer.wrong_replies:
+            raise Violation(f"{self.writer.wrong_replies:,} increments got a wrong reply")
         if self.reader.stale:
             raise Violation(f"{self.reader.stale:,} linearizable reads returned a wrong value")
 
@@ -92,6 +94,8 @@ def quorum() -> Iterator[Result]:
                 cluster.kill(node)
             load.wait_for_success()
             sleep_ms(_HOLD_MS)
+        if unserved := load.writer.given_up + load.reader.given_up:
+            raise Violation(f"{unserved:,} requests were not served by the remaining three nodes")
         # The new leader stays in the minority, because it is the node that is most likely to accept a write.
         leader = cluster.leader()
         third, follower = set(range(cluster.nodes)) - {leader, *dead}

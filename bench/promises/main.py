@@ -24,7 +24,18 @@ from bench.harness import builds, tables
 from bench.harness.results import plain_parser
 from bench.perf.ycsb.main import sync_p50_ms
 from bench.promises import faults, speed
-from bench.promises.report import FAILED, MET, MISSED, NOT_MEASURED, Machine, MissingTool, Result, Row, Violation
+from bench.promises.report import (
+    FAILED,
+    MET,
+    MISSED,
+    NOT_MEASURED,
+    Machine,
+    MissingTool,
+    Overloaded,
+    Result,
+    Row,
+    Violation,
+)
 from vaultdb.errors import VaultError
 
 COLUMNS = Row._fields
@@ -64,6 +75,9 @@ def run(check: Check) -> list[Row]:
             add(result.text, MET if result.is_met else MISSED)
     except MissingTool as error:
         reason = str(error)
+    except Overloaded as error:
+        reason = "the machine is overloaded"
+        add(str(error), MISSED)
     except (Violation, VaultError, OSError, subprocess.SubprocessError) as error:
         del rows[len(check.rows) - 1 :]  # If the cluster fails to stop, the last row reports that.
         add(" ".join(str(error).replace("|", " ").split()), FAILED)

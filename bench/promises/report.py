@@ -15,6 +15,10 @@ class Violation(Exception):
     """The cluster has given a wrong reply, or has lost or repeated a write."""
 
 
+class Overloaded(Exception):
+    """The cluster has refused a load or timed out under it, but has given no wrong reply."""
+
+
 class MissingTool(Exception):
     """A check cannot run on this machine."""
 

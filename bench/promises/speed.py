@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -33,7 +34,7 @@ from bench.perf.ycsb.rows import (
     ClientSetup,
     YcsbRow,
 )
-from bench.promises.report import MissingTool, Result, Violation
+from bench.promises.report import MissingTool, Overloaded, Result, Violation
 from vaultdb.cli.data.workloads import READ, UPDATE
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
@@ -42,6 +43,7 @@ READS = "C"
 RATE_S, SINGLE_S, STEADY_S = 4.0, 2.0, 8.0
 """The durations of a full load, of one client's load, and of the steady load."""
 _SINGLE_UNCACHED_READS = 2_000
+_UNSERVED = re.compile(r"[\d,]+ requests failed: (HTTP/1.1 (429|503|504)|-(TRYAGAIN|CLUSTERDOWN|UNKNOWN (?!internal)))")
 
 _WRITES, _CACHED, _WRITE = "10,000 writes a second", "A cached read under 1 ms", "A write within 15 ms"
 _UNCACHED = "A read from RocksDB under 2 ms"
@@ -57,7 +59,7 @@ ROWS = (
 
 
 class LoadedCluster:
-    """Fills a running cluster with KEYS keys, and sends it loads. A failed request or wrong reply raises Violation."""
+    """Fills a running cluster with KEYS keys, and sends it loads. These may raise Violation or Overloaded."""
 
     def __init__(self, cluster: LocalCluster, player: Path) -> None:
         self.cluster = cluster
@@ -96,8 +98,11 @@ class LoadedCluster:
             nodes = self.followers() if setup.connections == 1 else range(self.cluster.nodes)
         port = "http" if setup.protocol == "http" else "native"
         played = tape.play([self.cluster.ports(node)[port] for node in nodes], seconds)
+        if wrong := [fault for fault in played.faults if not _UNSERVED.match(fault)]:
+            raise Violation(wrong[0])
         if played.faults:
-            raise Violation(played.faults[0])
+            self.applied_revision()  # The cluster must recover.
+            raise Overloaded(played.faults[0].partition(":")[0])
         return played
 
     def run(self, setup: ClientSetup, work: str | list[WorkloadOperation], seconds: float) -> PlayResult:

@@ -21,6 +21,7 @@ from bench.promises.report import Machine, MissingTool, Result, Violation
     [
         (Result("fast", is_met=True), "met", 0, 0),
         (Result("slow", is_met=False), "missed", 0, 1),
+        (report.Overloaded("3 requests failed"), "missed", 0, 1),
         (MissingTool("no compiler"), "not measured", 0, 1),
         (Violation("a wrong reply"), "failed", 1, 1),
         (TimeoutError("no recovery"), "failed", 1, 1),
