@@ -26,7 +26,7 @@ COMPILED = (
     *(f"runtime/{name}" for name in ("histograms", "loop_timer")),
     *(f"api/model/{name}" for name in ("callbacks", "operations")),
     *(f"api/http/{name}" for name in ("fast_path", "handler", "protocol/head", "protocol/responses")),
-    *(f"api/http/operations/{name}" for name in ("reads", "writes")),
+    "api/http/operations/reads",  # Its sibling for writes has pydantic models, whose annotations mypyc would replace.
     *(f"api/http/server/{name}" for name in ("connection", "connections", "request", "request_cache", "state")),
     *(f"api/resp/{name}" for name in ("connection", "dispatcher", "merging", "parser", "pipeline", "writer")),
     *(f"api/resp/txn/{name}" for name in ("attempt", "buffer", "commits", "optimistic", "pages", "scheduler")),

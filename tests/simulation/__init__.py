@@ -3,6 +3,7 @@
     python -m tests.simulation --seeds 1000                   run many seeds on all cores
     python -m tests.simulation --first 500000                 the same, with bursts of asynchronous writes
     python -m tests.simulation --first 1000000                the same, with read leases
+    python -m tests.simulation --first 1500000                the same, with leases whose length changes at random
     python -m tests.simulation --first 2000000                the same, with the real gateway, state machine and cache
     python -m tests.simulation --first 3000000                the same, with sites, spares and leader priorities
     python -m tests.simulation --first 4000000                the same, with wrong or late names and broken links too

@@ -22,9 +22,10 @@ def check(directory: Path, bug: str, optimization: str) -> str:
     shutil.copy(MODEL, directory)
     for command in (["spin", f"-DBUG={bug}", "-a", MODEL.name], ["cc", optimization, "-DSAFETY", "-o", "pan", "pan.c"]):
         subprocess.run(command, cwd=directory, check=True, capture_output=True)
-    return subprocess.run(["./pan", "-w22"], cwd=directory, check=True, capture_output=True, text=True).stdout
+    return subprocess.run(["./pan", "-w26"], cwd=directory, check=True, capture_output=True, text=True).stdout
 
 
+@pytest.mark.timeout(900)
 def test_no_read_by_a_lease_is_stale(tmp_path: Path) -> None:
     report = check(tmp_path, "0", "-O1")
     assert "errors: 0" in report, report

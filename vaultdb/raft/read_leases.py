@@ -36,8 +36,8 @@ NEAR_LEASES = 16
 in that time are ignored, because they may be caused by load rather than distance.
 """
 BACKOFF_LEASES = 8
-"""If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many times the
-duration of the shortest lease.
+"""If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many lease
+durations.
 """
 
 
@@ -73,6 +73,8 @@ class GrantRecord:
     """The log index that the peer must confirm before it gets another read lease."""
     heartbeat_us: int = 0
     """The time of the newest heartbeat that the peer has answered with a request."""
+    fast_trip_us: int = 0
+    """The latest round trip that showed the peer to be near."""
     near_until_us: int = 0
     barred_until_us: int = 0
 
@@ -135,9 +137,9 @@ class LeaseGrants:
             if request.heartbeat_us > record.heartbeat_us:
                 record.heartbeat_us, round_trip_us = request.heartbeat_us, now_us - request.heartbeat_us
                 if round_trip_us * ROUND_TRIPS_PER_LEASE <= shortest_us:
-                    record.near_until_us = now_us + NEAR_LEASES * length.lease_us
-                elif now_us < record.near_until_us:
-                    length.record_delay(round_trip_us)
+                    record.near_until_us, record.fast_trip_us = now_us + NEAR_LEASES * length.lease_us, round_trip_us
+                elif record.barred_until_us <= now_us < record.near_until_us:
+                    length.record_delay(round_trip_us - record.fast_trip_us)
             until_us = request.heartbeat_us + length.lease_us
             if length.is_renewed:  # The followers may have promised less than they were asked for.
                 until_us = max(request.heartbeat_us + shortest_us, min(until_us, leader_until_us))
@@ -161,7 +163,7 @@ class LeaseGrants:
                 if record.confirmed < quorum_index:
                     lapses += 1
                     record.required = self._log.last_index
-                    record.barred_until_us = now_us + BACKOFF_LEASES * self._config.lease_us
+                    record.barred_until_us = now_us + BACKOFF_LEASES * self._length.lease_us
         self.next_end_us = min(map(_UNTIL_US, self.open.values()), default=0)
         return lapses
 

@@ -27,13 +27,13 @@ def a_long_promise_binds_only_for_the_usual_time(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "promise", promise)
 
 
-@length_bug()
+@length_bug(pinned=5)
 def the_leader_counts_on_the_length_that_it_asked_for(patches: Patches) -> None:
     original = ElectionTimer.promise
     patches.setattr(ElectionTimer, "promise", lambda self, lease_us=0: max(lease_us, original(self, lease_us)))
 
 
-@length_bug()
+@length_bug(pinned=18)
 def a_promise_is_longer_than_a_restarted_node_waits(patches: Patches) -> None:
     original = RaftConfig.promise_for
 
@@ -43,7 +43,7 @@ def a_promise_is_longer_than_a_restarted_node_waits(patches: Patches) -> None:
     patches.setattr(RaftConfig, "promise_for", promise_for)
 
 
-@length_bug()
+@length_bug(pinned=15)
 def a_shorter_promise_replaces_a_longer_one(patches: Patches) -> None:
     def promise(self, lease_us=0):
         self._promised_ticks, promised_us = self._config.promise_for(lease_us)
@@ -52,7 +52,7 @@ def a_shorter_promise_replaces_a_longer_one(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "promise", promise)
 
 
-@length_bug()
+@length_bug(pinned=15)
 def a_shorter_grant_replaces_a_longer_one(patches: Patches) -> None:
     original = LeaseGrants._open
 
@@ -63,7 +63,7 @@ def a_shorter_grant_replaces_a_longer_one(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "_open", open_grant)
 
 
-@length_bug()
+@length_bug(pinned=28)
 def a_deposed_leader_is_bound_only_for_the_usual_time(patches: Patches) -> None:
     original = Protocol._become
 

@@ -1,4 +1,4 @@
-"""Batches the calls of one or a few iterations of the event loop, so that they can share a message."""
+"""Batches calls that arrive close together, so that they can share a message."""
 
 from __future__ import annotations
 
