@@ -1,8 +1,8 @@
 """Chooses the length of the leases that a leader asks for.
 
 A short lease lets the cluster replace a dead leader or lease holder soon. On a busy machine, however, it ends before
-its renewal arrives, and the reads that then ask the leader make the machine busier still. So the length rises at once
-when a renewal is late, and falls slowly while renewals are punctual.
+its renewal arrives, and the reads that then ask the leader make the machine busier still. So the length rises quickly
+while renewals are late, and falls slowly while they are punctual.
 
 Safety does not depend on this choice. Each follower limits its own promise and reports it, and the leader relies only
 on those reports. A shorter length affects neither the promises nor the read leases that already exist.
@@ -14,8 +14,12 @@ from typing import Final
 
 from vaultdb.raft.state import RaftConfig
 
-_DELAYS_PER_LEASE: Final = 12
-"""A lease lasts this many times as long as the longest recent delay of a renewal."""
+_DELAYS_PER_LEASE: Final = 16
+"""A lease grows up to this many times the delay of its renewals."""
+_GROWTH: Final = 8
+"""Each heartbeat lengthens the lease by at most one part in this many, rounded up to a tick. A single stall on a calm
+machine therefore hardly delays a failover.
+"""
 _DECAY: Final = 32
 """Each heartbeat shortens the lease by one part in this many."""
 
@@ -47,7 +51,8 @@ class LeaseLength:
         self._wanted_us = min(self._wanted_us, self.lease_us) * (_DECAY - 1) // _DECAY
 
     def record_delay(self, delay_us: int) -> None:
-        self._wanted_us = max(self._wanted_us, _DELAYS_PER_LEASE * delay_us)
+        grown_us = min(_DELAYS_PER_LEASE * delay_us, self.lease_us + self.lease_us // _GROWTH)
+        self._wanted_us = max(self._wanted_us, grown_us)
 
     def record_promise(self, promised_us: int, now_us: int) -> None:
         """Record the end of the leader's own lease. A renewal is late if it comes more than half a lease after the

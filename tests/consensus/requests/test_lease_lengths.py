@@ -24,12 +24,12 @@ def cluster_with(directory, **settings):
 
 
 def lapses(cluster, reader, ms, *, is_busy):
-    """Read every 10 ms, and count the reads that find no lease. A busy cluster handles no message for 70 of 200 ms."""
+    """Read every 10 ms, and count the reads that find no lease. A busy cluster handles no message for 60 of 130 ms."""
     count, delayed = 0, []
     for step in range(ms // 10):
         reader.lease.record_read(cluster.now_ns // NS_PER_US)
         with pytest.MonkeyPatch.context() as patches:
-            if is_busy and step % 20 < 7:
+            if is_busy and step % 13 < 6:
                 for member in cluster.members:
                     patches.setattr(member, "receive", lambda frame, member=member: delayed.append((member, frame)))
             else:
@@ -51,8 +51,10 @@ def test_leases_stop_lapsing_on_a_busy_machine_and_shrink_on_a_calm_one(tmp_path
         reader = cluster.leader() if at_leader else holder_of(cluster)
         lapses(cluster, reader, 400, is_busy=False)
         assert lease_ms(cluster) == SHORTEST_MS
-        lapses(cluster, reader, 200, is_busy=True)
-        assert lapses(cluster, reader, 4_000, is_busy=True) == 0
+        lapses(cluster, reader, 100, is_busy=True)
+        assert lease_ms(cluster) <= 80, "a single stall must hardly delay a failover"
+        lapses(cluster, reader, 3_900, is_busy=True)
+        assert lapses(cluster, reader, 3_900, is_busy=True) == 0
         assert SHORTEST_MS < lease_ms(cluster) <= LONGEST_MS
         assert lapses(cluster, reader, 4_000, is_busy=False) == 0
         assert lease_ms(cluster) == SHORTEST_MS
@@ -70,7 +72,8 @@ def test_followers_that_promise_less_than_the_leader_asks_for_keep_their_leases(
         for member in cluster.members:
             if member is not cluster.leader():
                 member.raft._protocol.timer._config = replace(member.raft._config, promise_ticks_max=0)
-        lapses(cluster, holder, 200, is_busy=True)
+        lapses(cluster, holder, 3_900, is_busy=True)
+        assert lease_ms(cluster) > 2 * SHORTEST_MS
         assert lapses(cluster, holder, 4_000, is_busy=False) == 0
         assert lease_ms(cluster) == SHORTEST_MS
 
