@@ -45,6 +45,20 @@ def test_writes_that_arrive_during_a_proposal_share_the_next_one():
     asyncio.run(scenario())
 
 
+def test_asynchronous_writes_wait_only_for_the_previous_acknowledgement():
+    async def scenario():
+        node = BusyNode()
+        node.write(queued=True)
+        await turn()
+        number, *_ = node.consensus.take(ipc.Propose)
+        assert await node.proposed_after(2, queued=True) == [2, 3], "a few clients do not wait"
+        assert await node.proposed_after(100, queued=True) == []
+        node.consensus.send(ipc.Queued, number + 1, True)
+        assert len(await node.proposed_after(0)) == 100
+
+    asyncio.run(scenario())
+
+
 def test_clients_that_write_after_each_reply_stay_in_one_batch():
     async def scenario():
         node = BusyNode()
