@@ -191,7 +191,7 @@ def test_an_older_release_does_not_start_on_an_upgraded_log(cluster: Cluster) ->
     upgrade(cluster)
     cluster.members[1].kill()
     node(cluster, 1).program = SAME
-    with pytest.raises(WrongRelease, match=r"peers format 6, .*, commands format 9\); install the release"):
+    with pytest.raises(WrongRelease, match=r"peers format 7, .*, commands format 9\); install the release"):
         cluster.members[1].start()
 
 

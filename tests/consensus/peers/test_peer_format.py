@@ -33,7 +33,8 @@ def test_every_item_round_trips_with_its_type() -> None:
 
 
 def test_every_item_has_the_bytes_that_release_0_4_0_sends() -> None:
-    frame = peer_format.encode(SENDER, 1, [*PEER_ITEMS, peer_format.SpaceReport(True)])
+    items = [item for item in PEER_ITEMS if type(item) is not raft.LongLeaseHeartbeat]
+    frame = peer_format.encode(SENDER, 1, [*items, peer_format.SpaceReport(True)])
     assert sha256(frame).hexdigest() == "236df1115ffc855a458a93c359b5f03f4e7ccaee5607771359aff2de11367617"
 
 
@@ -50,7 +51,7 @@ def test_frames_carry_the_active_version_but_notices_use_the_oldest() -> None:
         [],
         [1, "local", 0, 1, []],
         [2, *HEAD[1:], []],
-        [6, *HEAD[1:], []],
+        [7, *HEAD[1:], []],
         [3, b"local", *HEAD[2:], []],
         [3, "local", None, *HEAD[3:], []],
         [*HEAD, {}],
