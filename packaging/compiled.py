@@ -7,7 +7,9 @@ in a working checkout, because Python would import them instead of the sources, 
 
 Compiled code trusts the declared types. Data from a log or a socket must therefore be validated before it is assigned
 to a typed variable. Compiled code also ignores the `from` of a `raise`, so `__cause__` is not set. It copies
-tuples whose length is declared, so they have no identity. tests/packaging/test_compiled.py checks for two more traps.
+tuples whose length is declared, so they have no identity. It assumes that an attribute which was checked against None
+is still set after a call, so check a local variable if the call may clear it.
+tests/packaging/test_compiled.py checks for two more traps.
 """
 
 from __future__ import annotations

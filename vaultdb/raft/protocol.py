@@ -189,20 +189,21 @@ class Protocol:
 
         Then take the next step of a membership change that has been committed.
         """
-        if self.replication is None or self.rounds is None:
+        replication, rounds = self.replication, self.rounds
+        if replication is None or rounds is None:
             if self.wants_read_lease:
                 self._flush_holder()
             return
-        if self.rounds.has_reads and self.replication.has_term_commit:
-            self._serve_reads(self.rounds)
+        if rounds.has_reads and replication.has_term_commit:
+            self._serve_reads(rounds)
         if self._heartbeat_waits:
             self._send_heartbeats()
-        if self.replication.is_unsettled and self._membership_is_due:
-            self._follow_up_membership(self.replication)
-        elif self.replication.has_work:
-            self.replication.send_appends(self.outbox)
-        if self.replication is not None and self.replication.grants.has_work and self.now_us:
-            self._grant_leases(self.replication)
+        if replication.is_unsettled and self._membership_is_due:
+            self._follow_up_membership(replication)
+        elif replication.has_work:
+            replication.send_appends(self.outbox)
+        if self.replication is not None and replication.grants.has_work and self.now_us:
+            self._grant_leases(replication)
 
     # Reads (thesis §6.4). They wait for the term's first commit, which proves that the commit index is up to date.
 

@@ -8,6 +8,7 @@ import time
 from collections.abc import Coroutine
 from unittest.mock import Mock, patch
 
+import pytest
 import uvloop
 
 from vaultdb.api.flask_app import create_app
@@ -45,6 +46,7 @@ def test_an_idle_loop_sleeps_and_reports_each_wait_once() -> None:
     assert 0 < sum(waits) <= time.monotonic_ns() - began_ns
 
 
+@pytest.mark.sources
 def test_a_request_is_named_by_its_route_and_not_by_its_key() -> None:
     with patch.object(LOOP_TIMER, "enter") as enter:
         create_app(Mock()).test_client().get("/key/secret?also=secret")
