@@ -20,7 +20,7 @@ def kinds_of(union) -> set[int]:
 
 
 def test_every_kind_of_command_and_operation_is_described() -> None:
-    assert kinds_of(c.Command) == {c.TXN, c.JOIN, *effects._COMMANDS}
+    assert kinds_of(c.Command) == {c.TXN, c.ASSEMBLE, *effects._COMMANDS}
     assert kinds_of(c.Op) == {*effects._OPERATIONS}
 
 

@@ -1,4 +1,4 @@
-"""Pieces change no key, JOIN executes them as one transaction, and nothing stays behind."""
+"""Pieces change no key, ASSEMBLE executes them as one transaction, and nothing stays behind."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ TXN = c.txn([c.compare_revision(b"a", 0)], [c.op_put(b"a", b"1"), c.op_put(b"b",
 def in_pieces(transaction: Any = TXN, letter: bytes = b"x") -> list[Any]:
     name, packed = letter * c.UPLOAD_NAME_BYTES, pack(transaction)
     parts = [hash_keys([b"a", b"b"]), packed[:5], packed[5:9], packed[9:]]
-    return [*[[c.PIECE, name, number, part] for number, part in enumerate(parts)], [c.JOIN, name, len(parts)]]
+    return [*[[c.PIECE, name, number, part] for number, part in enumerate(parts)], [c.ASSEMBLE, name, len(parts)]]
 
 
 def staged(node: Node, *arguments: Any) -> Any:
-    """Send the pieces, and return the JOIN."""
+    """Send the pieces, and return the ASSEMBLE."""
     *pieces, join = in_pieces(*arguments)
     for piece in pieces:
         assert node.do(piece) == [DONE, node.machine.revision, 0]
@@ -36,7 +36,7 @@ def staged(node: Node, *arguments: Any) -> Any:
 
 
 def left_behind(node: Node) -> set[bytes]:
-    return set(node.store.bookkeeping) - {rows.FORMAT, rows.count(rows.JOINS)}
+    return set(node.store.bookkeeping) - {rows.FORMAT, rows.count(rows.ASSEMBLIES)}
 
 
 @pytest.fixture

@@ -1,10 +1,10 @@
 """Stores the pieces of large transactions, which are replicated in several commands (api/gateway/pieces.py).
 
 The pieces of one transaction are an *upload*. Piece 0 holds the hashes of its keys, by which a purge finds it. The
-others, concatenated, are the packed TXN. Pieces change no key. JOIN removes them, and executes the transaction. An
+others, concatenated, are the packed TXN. Pieces change no key. ASSEMBLE removes them, and executes the transaction. An
 upload that is abandoned, for example in a crash or a restore, is removed at its deadline.
 
-Nothing else is applied while a JOIN is executed, so two must not follow each other directly. A JOIN is therefore
+Nothing else is applied while an ASSEMBLE is executed, so two must not follow each other directly. An ASSEMBLE is therefore
 refused if another has been executed since the previous command of its upload. Its node sends it again when it has
 applied the refusal, by which time it has also applied the writes that were waiting.
 """
@@ -27,8 +27,8 @@ _UPLOADS_AT_ONCE: Final = 1_000
 class _Upload(NamedTuple):
     deadline_ms: int
     pieces: int
-    joins: int
-    """The number of transactions that had been joined at the upload's latest command."""
+    assemblies: int
+    """The number of transactions that had been assembled at the upload's latest command."""
 
 
 class PieceTable:
@@ -52,12 +52,12 @@ class PieceTable:
         upload = self._get(name)
         if upload.pieces != count:
             raise CommandFailed(RESERVATION_ENDED)
-        if upload.joins != self._state.count(rows.JOINS):
+        if upload.assemblies != self._state.count(rows.ASSEMBLIES):
             self._renew(name, upload, count)
             raise CommandFailed(TOO_MUCH_AT_ONCE)
         pieces = self._state.rows([rows.piece(name, number) for number in range(1, count)])
         self.discard(name)
-        self._state.add_to_count(rows.JOINS, 1)
+        self._state.add_to_count(rows.ASSEMBLIES, 1)
         return b"".join([piece or b"" for piece in pieces])
 
     def discard(self, name: bytes) -> None:
@@ -85,6 +85,6 @@ class PieceTable:
     def _renew(self, name: bytes, upload: _Upload, pieces: int) -> None:
         if upload.pieces:
             self._deadlines.remove(rows.UPLOADS, upload.deadline_ms, name)
-        renewed = _Upload(self._state.clock_ms + UPLOAD_MS, pieces, self._state.count(rows.JOINS))
+        renewed = _Upload(self._state.clock_ms + UPLOAD_MS, pieces, self._state.count(rows.ASSEMBLIES))
         self._state.set_row(rows.upload(name), b"".join([rows.number(field) for field in renewed]))
         self._deadlines.add(rows.UPLOADS, renewed.deadline_ms, name)

@@ -9,7 +9,7 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "a" length(1) session sequence    fingerprint (16 bytes), answer: the result of one command of a session
     0x02 "b" key                           deadline, lease (one of them is 0): identifies the key's index row
     0x02 "c" letter                        the number of "k", "l" or "s" rows. A "k" with a large answer counts more
-    0x02 "cj"                              the number of large transactions that have been joined
+    0x02 "cj"                              the number of large transactions that have been assembled
     0x02 "h" key hash, address or prefix   the deadline and the value of its 0x03 "h" row
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
@@ -77,7 +77,7 @@ RESERVATIONS = b"r"
 GARBAGE = b"g"
 KEYED_GARBAGE = b"h"
 UPLOADS = b"u"
-JOINS = b"j"
+ASSEMBLIES = b"j"
 PAGES = b"\x02p"
 PAGES_END = b"\x02q"
 PIECES = b"\x02v"

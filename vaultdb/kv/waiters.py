@@ -1,19 +1,19 @@
 """The blocked pops of all nodes, oldest first. The waiting line (turns.py) uses them to decide who is served next.
 
-A transaction whose only comparison is [key, WAIT, EQUAL, [instance_id, number, hold_ms, ttl_ms, kind, keys]] registers
-a ticket as waiting until one of `keys` holds a collection of the type `kind`. Sending it again renews the registration,
-which keeps its place. A registration that has expired is removed when it is next looked at.
+A transaction whose only comparison is [key, WAIT, EQUAL, WaitOperand] registers a ticket as waiting until one of `keys`
+holds a collection of the type `kind`. Sending it again renews the registration, which keeps its place. A registration
+that has expired is removed when it is next looked at.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import msgpack
 
 from vaultdb.kv import rows
-from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.commands import WaitOperand, end_of_prefix
 from vaultdb.kv.pages import parse_summary
 from vaultdb.kv.state import ReplicatedState
 from vaultdb.kv.store import VALUE_FIELD
@@ -28,7 +28,7 @@ TicketId = tuple[int, int]
 class Waiter(NamedTuple):
     place: int
     id: TicketId
-    hold_ms: int
+    turn_ms: int
     deadline_ms: int
     kind: str
     keys: list[bytes]
@@ -51,14 +51,14 @@ class WaiterTable:
             place, (instance_id, number), *rest = msgpack.decode(row)
             self._index(Waiter(place, (instance_id, number), *rest))
 
-    def register(self, operand: list[Any]) -> None:
-        instance_id, number, hold_ms, ttl_ms, kind, keys = operand
+    def register(self, operand: WaitOperand) -> None:
+        instance_id, number, turn_ms, ttl_ms, kind, keys = operand
         now_ms, ticket_id = self._state.clock_ms, (instance_id, number)
         known = self.by_id.get(ticket_id)
         self.remove([one.id for one in self.by_id.values() if one.deadline_ms <= now_ms or one is known])
         if len(self.by_id) < WAITERS_MAX:
             place = 1 + max([one.place for one in self.by_id.values()], default=0) if known is None else known.place
-            waiter = Waiter(place, ticket_id, hold_ms, now_ms + ttl_ms, kind, [*dict.fromkeys(keys)])
+            waiter = Waiter(place, ticket_id, turn_ms, now_ms + ttl_ms, kind, [*dict.fromkeys(keys)])
             self._state.set_row(_row_key(ticket_id), msgpack.encode([*waiter]))
             self._index(waiter)
 

@@ -61,7 +61,7 @@ def test_a_dead_node_holds_up_only_its_keys_and_only_for_its_turn(prefix: Reques
         assert node.backends.revision == 0
         assert await PatientClient(node).ask(("HLEN", "h"), ("PING",), ("HSET", "other", "f", 1)) == [0, b"PONG", 1]
         assert not waiting.done()
-        node.backends.clock_ms += tickets.HOLD_MS
+        node.backends.clock_ms += tickets.TURN_MS
         assert await waiting == [1]
         assert await PatientClient(node).ask((*prefix, *INCREMENT)) == [1 if prefix else 2]
 

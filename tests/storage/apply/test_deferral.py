@@ -117,7 +117,7 @@ URGENT = {
     "blocked pop": claim(commands.WAIT, [7, 1, 1_000, 1_000, "list", [b"k"]]),
     "tokens": entry([commands.PUT, [limits.TOKENS_KEY, b"{}"]], origin=1),
     "upgrade": pack([versions.to_dict(versions.NEWEST)]),
-    "large transaction": entry([commands.JOIN, b"u" * 16, 1], origin=1),
+    "large transaction": entry([commands.ASSEMBLE, b"u" * 16, 1], origin=1),
 }
 
 

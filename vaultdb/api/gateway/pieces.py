@@ -20,7 +20,7 @@ Propose = Callable[[Sequence[commands.Command], OnOutcomes, IdempotencyKeys], No
 
 
 class PieceSender:
-    """Proposes the commands of one `propose` call, the first of which is large. The others follow its JOIN."""
+    """Proposes the commands of one `propose` call, the first of which is large. The others follow its ASSEMBLE."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class PieceSender:
         self._fingerprint = hashlib.blake2b() if key is not None and not key.request else None
 
     def send_next(self) -> None:
-        """Propose the next piece or, after the last, JOIN."""
+        """Propose the next piece or, after the last, ASSEMBLE."""
         if (piece := next(self._pieces, None)) is not None:
             if self._fingerprint is not None:
                 self._fingerprint.update(piece)
@@ -47,9 +47,13 @@ class PieceSender:
             self._count += 1
             return
         keys = self._idempotency_keys
-        if self._fingerprint is not None and keys[0] is not None:  # JOIN itself differs from one attempt to the next.
+        if (
+            self._fingerprint is not None and keys[0] is not None
+        ):  # ASSEMBLE itself differs from one attempt to the next.
             keys[0] = keys[0]._replace(request=self._fingerprint.digest())
-        self._propose([commands.Join(commands.JOIN, self._name, self._count), *self._others], self._callback, keys)
+        self._propose(
+            [commands.Assemble(commands.ASSEMBLE, self._name, self._count), *self._others], self._callback, keys
+        )
 
     def _send(self, piece: commands.Piece, *, may_resend: bool) -> None:
         def on_outcome(outcomes: list[WriteOutcome]) -> None:

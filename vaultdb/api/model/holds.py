@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
+from typing import cast
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest
@@ -18,7 +19,7 @@ class HoldingTxn(commands.Txn):
 
     @property
     def hold_id(self) -> tuple[int, int]:
-        return CLIENT_INSTANCE, self.compares[0].operand[1]  # type: ignore[index]
+        return CLIENT_INSTANCE, cast(commands.HoldOperand, self.compares[0].operand).number
 
     def without_hold(self) -> commands.Txn:
         return commands.unchecked_txn(self.compares[1:], self.then, self.otherwise)
@@ -41,7 +42,7 @@ def with_hold(txn: commands.Txn, number: int, may_write: Callable[[bytes], bool]
         (bounds.extend if action.target == effects.RANGE else keys.update)(names)
     only_read = keys.difference(effects.changed_keys(txn))
     hashes = hash_held_keys(filter(may_write, keys)), hash_held_keys(only_read)
-    operand = [CLIENT_INSTANCE, number, limits.READ_HOLD_MS, *hashes, bounds]
+    operand = commands.HoldOperand(CLIENT_INSTANCE, number, limits.READ_HOLD_MS, *hashes, bounds)
     hold = commands.Compare(txn.compares[0].key, commands.HOLD, commands.EQUAL, operand)
     return HoldingTxn(commands.TXN, [hold, *txn.compares], txn.then, txn.otherwise)
 

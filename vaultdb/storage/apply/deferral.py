@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from vaultdb import limits
-from vaultdb.kv.commands import JOIN
+from vaultdb.kv.commands import ASSEMBLE
 from vaultdb.kv.turns import may_bring_news
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.apply.entries import is_in_use
@@ -29,8 +29,8 @@ BYTES_MAX: Final = 256 * limits.KIB
 """The most bytes that are deferred, in case the previous batch had unusually cheap commands."""
 PAUSE_NS: Final = 300 * NS_PER_MS
 """Nothing is deferred for this long after a sign of a client. The api reports readers to consensus within this time."""
-_PACKED_JOIN: Final = bytes((0x93, JOIN, 0xC4))
-"""The beginning of a JOIN in msgpack. The command is tiny, but executes a whole large transaction."""
+_PACKED_ASSEMBLE: Final = bytes((0x93, ASSEMBLE, 0xC4))
+"""The beginning of an ASSEMBLE in msgpack. The command is tiny, but executes a whole large transaction."""
 
 
 class ApplyDeferral:
@@ -66,4 +66,4 @@ class ApplyDeferral:
 
 def _is_urgent(payload: bytes) -> bool:
     """Return whether an entry may change internal keys, format versions, holds or blocked pops, or is long."""
-    return limits.KEYS_END in payload or is_in_use(payload) or may_bring_news(payload) or _PACKED_JOIN in payload
+    return limits.KEYS_END in payload or is_in_use(payload) or may_bring_news(payload) or _PACKED_ASSEMBLE in payload
