@@ -4,9 +4,9 @@ The pieces of one transaction are an *upload*. Piece 0 holds the hashes of its k
 others, concatenated, are the packed TXN. Pieces change no key. ASSEMBLE removes them, and executes the transaction. An
 upload that is abandoned, for example in a crash or a restore, is removed at its deadline.
 
-Nothing else is applied while an ASSEMBLE is executed, so two must not follow each other directly. An ASSEMBLE is therefore
-refused if another has been executed since the previous command of its upload. Its node sends it again when it has
-applied the refusal, by which time it has also applied the writes that were waiting.
+Nothing else is applied while an ASSEMBLE is executed, so two must not follow each other directly. An ASSEMBLE is
+therefore refused if another has been executed since the previous command of its upload. Its node sends it again when it
+has applied the refusal, by which time it has also applied the writes that were waiting.
 """
 
 from __future__ import annotations

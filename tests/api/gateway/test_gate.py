@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.work import lines_executed
 from vaultdb import limits
 from vaultdb.api.gateway import gate
 from vaultdb.api.model.holds import hash_held_keys, with_hold
@@ -220,3 +221,36 @@ def test_closing_ends_every_wait(node: Harness) -> None:
     waits = [node.propose(put(b"a")), node.propose(put(b"b")), node.in_force(2)]
     node.gate.close()
     assert (waits, node.timers) == ([[0]] * 3, [])
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["oldest ends first", "newest ends first"])
+@pytest.mark.parametrize("per_key", [2, 1_000])
+@pytest.mark.parametrize("kind", ["keys", "reads", "ranges"])
+def test_the_work_grows_in_proportion_to_the_holds(kind: str, per_key: int, order: int) -> None:
+    def scenario(holds: int) -> None:
+        node, waits = Harness(), []
+        for number in range(holds):
+            key = b"%04d/" % (number // per_key)
+            held: Any = {kind: [key, commands.end_of_prefix(key)]}
+            node.hold(number, **held)
+            waits += node.in_force(number), node.propose(put(key))
+            assert waits[-1] == []
+        for number in range(holds)[::order]:
+            node.end(number)
+        assert waits == [[0]] * 2 * holds
+        assert node.gate._holders == node.gate._queues == node.gate._ranges == node.gate._waiting == {}
+
+    assert lines_executed(lambda: scenario(120)) < 4.4 * lines_executed(lambda: scenario(30))
+
+
+def test_a_write_waits_for_each_of_its_keys_and_not_for_one_that_a_hold_has_dropped(node: Harness) -> None:
+    node.hold(1, [b"a", b"b"])
+    node.hold(2, [b"c"])
+    passed = [node.propose(put(b"a"), put(b"c")), node.propose(put(b"a")), node.propose(put(b"c"), put(b"b"))]
+    node.advance(10)
+    node.hold(1, [b"b"])
+    assert [node.gate.held(commands.delete([b"a", b"b"]), age_s) for age_s in (0.005, 0.02)] == [[b"b"], []]
+    for number in (2, 1):
+        node.advance(10)
+        node.end(number)
+    assert passed == [[20], [10], [30]]

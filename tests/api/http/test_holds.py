@@ -77,7 +77,7 @@ def test_a_key_that_the_token_may_only_read_needs_a_window(node: LoopNode, write
             await write(token(node, "01", writes), txn(exists=True, key="secret"))
         await write(token(node, "01", writes), txn(exists=True))
         (hold,) = node.gate.holds.values()
-        assert (hold.is_in_window, bool(hold.keys)) == (is_in_window, not is_in_window)
+        assert (hold in node.gate._in_window, bool(hold.keys)) == (is_in_window, not is_in_window)
         assert await is_waiting(write(node, commands.put([(b"price", b"1")])))
 
     asyncio.run(main())

@@ -20,7 +20,7 @@ from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.model.node import write
 from vaultdb.api.resp import blocking
-from vaultdb.api.resp.txn import execution, permits
+from vaultdb.api.resp.txn import execution, permits, tickets
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.batches import MergeLimit
 from vaultdb.api.resp.txn.jobs import ScriptJob
@@ -149,6 +149,31 @@ def test_a_waiter_that_has_left_holds_up_nobody() -> None:
         gone.protocol.connection_lost(None)
         assert await PatientClient(gone.node).ask(("RPUSH", "q", 1), ("PING",), ("LPOP", "q")) == [1, b"PONG", b"1"]
         assert not registered(gone.node)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.usefixtures("only_turns_wake")
+@pytest.mark.parametrize("is_old", [False, True], ids=["new hold", "old hold"])
+def test_a_delayed_move_costs_no_other_waiter_its_place(monkeypatch: pytest.MonkeyPatch, is_old: bool) -> None:
+    monkeypatch.setattr(tickets, "_GIVE_UP_S", 3_600 if is_old else 0.01)
+
+    async def scenario() -> None:
+        node = LoopNode()
+        mover, other, pusher = (PatientClient(node) for _ in range(3))
+        mover.send(("BLMOVE", "waiting", "active", "LEFT", "RIGHT", 0))
+        other.send(("BLPOP", "mail", 0))
+        await until(lambda: registered(node) == 2)
+        hold = tickets.Hold(node)
+        await hold.acquire([b"active"], [], 9, is_long=False)
+        next(iter(node.gate.holds.values())).began_s += -7_200 if is_old else 7_200
+        assert await pusher.ask(("RPUSH", "waiting", "job")) == [1]
+        await until(lambda: registered(node) == 1)
+        node.backends.clock_ms += 2_000
+        assert await pusher.ask(("RPUSH", "waiting", "next")) == [2]
+        assert registered(node) == 1
+        hold.release()
+        assert await mover.replies() == [b"job"]
 
     asyncio.run(scenario())
 
