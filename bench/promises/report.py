@@ -32,7 +32,7 @@ class Result(NamedTuple):
 class Row(NamedTuple):
     promise: str
     load: str
-    """What was measured. If a promise has several rows, the README names each by the text before the colon."""
+    """A description of the load. If a promise has several rows, the README names each by the text before the colon."""
     result: str
     verdict: str
 

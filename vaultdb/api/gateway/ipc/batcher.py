@@ -30,7 +30,7 @@ class TickBatcher:
         """
         self._until_ns = 0
         self._is_due = False
-        """Whether work that may wait no longer is about to be flushed, so that no new wait may begin."""
+        """Whether work whose wait has ended is about to be flushed, so that no new wait may begin."""
         self.pacing: asyncio.TimerHandle | None = None
         """The timer that `pace` has started, or None. Until it ends, `flush` should leave the paced work waiting."""
 
