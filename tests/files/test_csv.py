@@ -241,6 +241,16 @@ def test_a_title_above_the_table_is_reported(path: Path) -> None:
     assert set(pairs(read(path, text, header=True, skip=2))) == {"SAP", "BMW"}
 
 
+@pytest.mark.parametrize("padding", ["", ",,"], ids=["as published", "saved by a spreadsheet"])
+@pytest.mark.parametrize("title", [["Example Fund"], []], ids=["title", "no title"])
+def test_the_advised_skip_also_passes_labels_with_values(path: Path, title: list[str], padding: str) -> None:
+    above = [*title, 'Holdings as of,"Mar 04, 2024"', "Stock,-", "Bond,-", "Cash,-", "\u00a0"]
+    text = "".join(f"{line}{padding}\n" for line in above) + "Ticker,Name,Shares,Price\nSAP,SAP,1,2\nBMW,BMW,3,4\n"
+    with pytest.raises(UnreadableFile, match=f'the row "Ticker, Name, Shares, Price", use --skip {len(above)}$'):
+        read(path, text, header=True)
+    assert set(pairs(read(path, text, skip=len(above)))) == {"SAP", "BMW"}
+
+
 @pytest.mark.parametrize(
     ("text", "location", "reason"),
     [

@@ -86,15 +86,18 @@ def _plain_lines(sample: str) -> list[str]:
     return re.split(r"\r\n|\r|\n", _QUOTED.sub(_CELL, sample))
 
 
-def lines_above(rows: Sequence[tuple[int, Sequence[str]]]) -> int:
-    """Return the number of lines above the table, such as a title or remarks. Each row is paired with its line
-    number.
-    """
+def table_start(rows: Sequence[list[str]]) -> int:
+    """Return the index of the table's first row. Above it, there may be a title, remarks, and labels with values."""
     # pandas leaves the header of its index column empty
-    is_full = [sum(map(bool, row)) > 1 or (len(row) > 1 and all(row[1:])) for _, row in rows]
-    if is_full[0] or sum(is_full) < 2 or sum(is_full) < _FULL_ROWS_SHARE * len(is_full[is_full.index(True) :]):
+    full = [index for index, row in enumerate(rows) if sum(map(bool, row)) > 1 or (len(row) > 1 and all(row[1:]))]
+    if len(full) < 2:
         return 0
-    return rows[is_full.index(True)][0] - 1
+    widths = Counter(len(trimmed(rows[index])) for index in full)
+    width = max(widths, key=lambda one: one * widths[one])
+    start = next(index for index in full if len(trimmed(rows[index])) >= min(width, max(3, width // 2 + 1)))
+    if full[0] == 0:  # Without a title, short rows may be data, unless a header follows them.
+        return start if _names_typed_columns(column_names(rows[start]), rows[start + 1 :]) else 0
+    return start if sum(index >= start for index in full) >= _FULL_ROWS_SHARE * (len(rows) - start) else 0
 
 
 def has_header(rows: Sequence[list[str]], names: Sequence[str] = ()) -> bool:

@@ -137,11 +137,12 @@ def _layout_of_rows(
     """
     if not numbered:
         raise UnreadableFile("there are no rows to import")
-    if options.header is not False and not options.skip and (above := dialect.lines_above(numbered)):
-        raise UnreadableFile(
-            f"{shown(title)} looks like a title above the table; to leave it out, use --skip {skip + above}"
-        )
     rows = [row for _, row in numbered]
+    if options.header is not False and not options.skip and (start := dialect.table_start(rows)):
+        raise UnreadableFile(
+            f"{shown(title)} looks like a title above the table; to begin at the row"
+            f" {shown(', '.join(filter(None, rows[start])))}, use --skip {skip + numbered[start][0] - 1}"
+        )
     has_header = options.header
     if has_header is None:
         has_header = _is_named(options) or dialect.has_header(rows, options.columns)

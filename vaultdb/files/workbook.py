@@ -12,6 +12,7 @@ import contextlib
 import datetime
 import io
 import re
+import shlex
 import sys
 import warnings
 import zipfile
@@ -90,8 +91,8 @@ def _open_workbook(file: ProgressFile) -> Any:
         import openpyxl
     except ImportError:
         raise UnreadableFile(
-            f"reading an Excel workbook requires openpyxl; install it with `{sys.executable} -m pip install openpyxl`,"
-            " or save the sheet as CSV"
+            "reading an Excel workbook requires openpyxl; install it with"
+            f" `{shlex.quote(sys.executable)} -m pip install openpyxl`, or save the sheet as CSV"
         ) from None
     # openpyxl's warnings concern styles, and features that it could not save
     warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")

@@ -97,8 +97,8 @@ def _write(
         )
         if before.is_expired:
             raise UnreadableFile(
-                f"{interrupted}. It is too old to resume safely. Use --restart to import all rows again, which"
-                " overwrites any newer values"
+                f"{interrupted}. It is too old to resume safely. Use --restart, without --resume, to import all rows"
+                " again, which overwrites any newer values"
             )
         raise UnreadableFile(f"{interrupted}. Use --resume to continue it, or --restart to import all rows again")
     if resume and before is None:
@@ -115,20 +115,19 @@ def _write(
             sink = MixedSink(store, connect, current.name, lambda text: click.echo(text, err=True))
             report["revision"] = importer.write(source, checked, sink, current, advance)
     except (KeyboardInterrupt, SystemExit, VaultError, OSError) as error:
-        click.echo(
-            f"{current.written:,} of {checked.records:,} rows written. {_resume_advice(current, error)}", err=True
-        )
+        advice = _resume_advice(current, error, "--resume instead of --restart" if restart else "--resume")
+        click.echo(f"{current.written:,} of {checked.records:,} rows written. {advice}", err=True)
         raise
     finally:
         report["written"] = current.written
 
 
-def _resume_advice(current: ImportJournal, error: BaseException) -> str:
+def _resume_advice(current: ImportJournal, error: BaseException, option: str) -> str:
     if isinstance(error, UnreadableFile):
         return "Check the file, and import it again."
     if not current.is_saved:
         return f"Import the file again: the progress could not be saved in {current.path.parent}."
-    return "To continue, run the same command with --resume. Nothing is written twice."
+    return f"To continue, run the same command with {option}. Nothing is written twice."
 
 
 def _refusal(checked: CheckResult, *, skip_bad: bool) -> str:
