@@ -483,7 +483,6 @@ def test_verifying_reads_everything_and_changes_nothing(source: Path) -> None:
         source.chmod(0o700)
     assert (found.position, found.keys) == (POSITION, KEYS)
     assert {path.name: (path.read_bytes(), path.stat().st_mtime_ns) for path in source.iterdir()} == before
-    assert inspection.keys_estimate(source) == KEYS
 
 
 def flip_first(path: Path) -> None:
@@ -867,6 +866,46 @@ def test_a_verified_backup_is_recorded_for_the_nodes(source: Path, config: Confi
     assert verified_backups.newest(source.parent) == (1_767_323_045_000, None)
 
 
+@pytest.mark.parametrize("form", ["downloaded", "gztar", "xztar"])
+def test_a_tar_file_is_verified_and_restored(original: Path, config: Config, tmp_path: Path, form: str) -> None:
+    path = tmp_path / "backup.tar"
+    if form == "downloaded":
+        path.write_bytes(tar_of(original))
+    else:
+        path = Path(shutil.make_archive(str(tmp_path / "packed"), form, original.parent, original.name))
+    assert f"{path} is intact: 500 keys" in command(config, "backup", "verify", str(path)).output
+    assert "The next revision is 1000000040" in command(config, "restore", str(path)).output
+    assert not [*config.data_path.parent.rglob("vaultdb-backup-*")]
+
+
+def test_a_damaged_tar_file_is_refused_by_its_name(source: Path, config: Config, tmp_path: Path) -> None:
+    path, intact = tmp_path / "backup.tar", tar_of(source)
+    flip(tables_of(source)[0])
+    flipped = Path(shutil.make_archive(str(tmp_path / "flipped"), "tar", source)).read_bytes()
+    for content in (b"", b'{"error": "no leader"}', intact[: len(intact) // 2], flipped):
+        path.write_bytes(content)
+        for arguments in (("backup", "verify"), ("restore",)):
+            done = command(config, *arguments, str(path))
+            assert (done.exit_code, "vaultdb-backup-" in done.output, "Error" in done.output) == (1, False, True)
+            assert content == flipped or str(path) in done.output
+        assert_no_node_has_data(config)
+
+
+def test_a_tar_file_cannot_write_outside_its_temporary_directory(tmp_path: Path) -> None:
+    with tarfile.open(path := tmp_path / "backup.tar", "w") as tar:
+        tar.addfile(tarfile.TarInfo("../above"))
+        tar.addfile(tarfile.TarInfo(str(tmp_path / "absolute")))
+    with verify.as_directory(path, tmp_path) as directory:
+        assert sorted(os.listdir(directory)) == ["above", "absolute"]
+    assert os.listdir(tmp_path) == [path.name]
+
+
+def test_the_progress_reports_only_keys_that_were_read(source: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(progress, "FIRST_REPORT", KEYS)
+    verify.read_all(source, verify.load(source))
+    assert capsys.readouterr().err == f"keys: {KEYS} keys so far\n"
+
+
 def test_restore_prints_the_next_steps(original: Path, config: Config) -> None:
     done = command(config, "restore", str(original))
     assert done.exit_code == 0, done.output
@@ -1022,11 +1061,12 @@ def test_a_complete_backup_succeeds_even_if_inspecting_it_fails(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(ClusterAdmin, "backup", lambda _self: Answer(tar_of(original)))
-    monkeypatch.setattr(inspection, "keys_estimate", no_room)
+    monkeypatch.setattr(inspection, "open_read_only", no_room)
     done = command(config, "backup", str(tmp_path / "b"))
     assert done.exit_code == 0, done.output
     assert "revision 39, index 40, as of 2026-01-02T03:04:05Z" in done.output
     assert "keys not verified" in done.output
+    assert f"backup verify {tmp_path / 'b'}`" in done.output
 
 
 # The choice of the node that makes the backup.

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import lzma
+import shlex
+import shutil
+import tarfile
+import tempfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
@@ -12,6 +19,38 @@ from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.logs import logger
 from vaultdb.storage.snapshots import inspection
 from vaultdb.storage.snapshots.inspection import DatabaseSummary as DatabaseSummary
+
+
+@contextmanager
+def as_directory(path: Path, scratch_parent: Path | None = None) -> Iterator[Path]:
+    """Yield the directory of the backup at `path`. A tar file, which may be compressed, is unpacked into a temporary
+    directory in `scratch_parent` or in TMPDIR. Raises CorruptData or IoFailed.
+    """
+    if path.is_dir() or not path.exists():
+        yield path
+        return
+    with tempfile.TemporaryDirectory(prefix="vaultdb-backup-", dir=scratch_parent) as scratch:
+        _unpack(path, Path(scratch))
+        try:
+            yield Path(scratch)
+        except CorruptData as error:
+            raise CorruptData(str(error).replace(scratch, str(path))) from error
+
+
+def _unpack(path: Path, directory: Path) -> None:
+    """Copy the regular files out of a tar file, without their folders, so that none is written elsewhere."""
+    try:
+        with tarfile.open(path, "r|*") as tar:
+            for member in tar:
+                if member.isreg() and (content := tar.extractfile(member)):
+                    with (directory / Path(member.name).name).open("xb") as copy:
+                        shutil.copyfileobj(content, copy)
+    except FileExistsError as error:
+        raise CorruptData(f"{path} has several files of one name; unpack it, and choose one backup") from error
+    except (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError) as error:
+        raise CorruptData(f"{path} is neither a directory nor a complete tar file ({error})") from error
+    except OSError as error:
+        raise IoFailed(f"cannot unpack {path} in {directory.parent}: {error.strerror}") from error
 
 
 def load(directory: Path) -> Manifest:
@@ -51,9 +90,7 @@ def read_all(directory: Path, manifest: Manifest) -> DatabaseSummary:
     """Read the backup's whole database, with a progress display, and return a summary of it. Unlike the checksums, this
     also finds damage that happened before the backup was made.
     """
-    estimate = inspection.keys_estimate(directory)
-    total = estimate if estimate >= progress.FIRST_REPORT else None  # small estimates are unreliable
-    with progress.display("keys", total, "keys") as advance:
+    with progress.display("keys", None, "keys") as advance:  # RocksDB's estimate also counts overwritten keys.
         return check_state(directory, manifest, advance)
 
 
@@ -77,11 +114,14 @@ def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
             logger("backup").warning("cannot mark the backup as verified", why=str(error))
 
 
-def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str) -> str:
-    """Read all keys of a new backup, mark it as verified, and return a phrase such as "12 keys". Raises CorruptData."""
+def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str, location: str = "") -> str:
+    """Read all keys of a new backup, mark it as verified, and return a phrase such as "12 keys". Raises CorruptData.
+
+    `location` is where the backup will be kept, if that is not `directory`.
+    """
     try:
         found = read_all(directory, manifest)
         mark_verified(directory, manifest, target_dir)
         return "1 key" if found.keys == 1 else f"{found.keys:,} keys"
     except (IoFailed, OSError) as error:  # the backup is complete, but reading it needs space in TMPDIR
-        return f"keys not verified ({error}; run `vaultdb backup verify` later)"
+        return f"keys not verified ({error}; run `vaultdb backup verify {shlex.quote(location or str(directory))}`)"

@@ -46,7 +46,7 @@ def _verified(target_dir: Path) -> dict[str, str]:
     try:
         record = json.loads((target_dir / RECORD_NAME).read_bytes())
         return {
-            name: created for name, created in record.items() if (target_dir / name).is_dir() and _parse_ms(created)
+            name: created for name, created in record.items() if (target_dir / name).exists() and _parse_ms(created)
         }
     except (FileNotFoundError, NotADirectoryError, ValueError, TypeError, AttributeError):
         return {}

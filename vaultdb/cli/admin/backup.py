@@ -21,7 +21,7 @@ from vaultdb.errors import ConfigInvalid, CorruptData
 from vaultdb.files.records import pluralize
 from vaultdb.maintenance import backup, progress, rebuild, stopped_node, verify
 from vaultdb.maintenance.archive import reader, replay, verification
-from vaultdb.maintenance.archive.store import Store, is_url, open_store
+from vaultdb.maintenance.archive.store import Store, is_url, local_path, open_store
 from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
 from vaultdb.runtime.checkpoint import Manifest
@@ -37,6 +37,10 @@ class _Target(NamedTuple):
 
     directory: Path
     store: Store | None
+
+    def read_back(self, manifest: Manifest, configuration: Config) -> str:
+        location = "" if self.store is None else self.store.location
+        return verify.verify_and_describe(self.directory, manifest, configuration.backup.target_dir, location)
 
     def finish(self, manifest: Manifest, keys: str, started_ns: int) -> None:
         """Upload the verified backup if it is for an object store, and report it."""
@@ -121,7 +125,7 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
     started_ns, existed = clock.monotonic_ns(), directory.exists()
     captured = backup.copy(source, directory, configuration.storage)
     try:
-        keys = verify.verify_and_describe(directory, captured.manifest, configuration.backup.target_dir)
+        keys = target.read_back(captured.manifest, configuration)
     except CorruptData as error:
         backup.discard(directory, captured.manifest, keep_directory=existed)
         raise CorruptData(
@@ -161,7 +165,7 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
         with progress.display("backup", size_bytes) as advance:
             manifest = backup.receive(stream, size_bytes, directory, advance)
     try:
-        keys = verify.verify_and_describe(directory, manifest, configuration.backup.target_dir)
+        keys = target.read_back(manifest, configuration)
     except CorruptData as error:
         try:  # A checksum error here means that the local disk is at fault, and not the node's.
             verify.check_files(directory, manifest, lambda _bytes: None)
@@ -183,17 +187,18 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
 def verify_backup(options: ClusterOptions, directory: str) -> None:
     """Verify the checksum of every file, and read every key. DIR is not changed.
 
-    DIR may also be an archive. The latest state of each of its timelines is then restored and read, and a gap in
-    the log is an error.
+    DIR may also be a tar file, which is unpacked in TMPDIR, or an archive. The latest state of each of an archive's
+    timelines is restored and read, and a gap in its log is an error.
     """
     if reader.is_archive(directory):
         _verify_archive(directory)
         return
-    path = Path(directory)
-    manifest = verify.load(path)
-    with progress.display("checksums", manifest.total_bytes) as advance:
-        verify.check_files(path, manifest, advance)
-    found = verify.read_all(path, manifest)
+    path = local_path(directory) or Path(directory)
+    with verify.as_directory(path) as files:
+        manifest = verify.load(files)
+        with progress.display("checksums", manifest.total_bytes) as advance:
+            verify.check_files(files, manifest, advance)
+        found = verify.read_all(files, manifest)
     verify.check_history(str(path), found)
     with contextlib.suppress(ConfigInvalid):  # verifying a backup does not require a configuration
         verify.mark_verified(path, manifest, options.load()[0].backup.target_dir)

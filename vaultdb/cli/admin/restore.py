@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
@@ -57,20 +57,24 @@ def restore_backup(
 ) -> None:  # fmt: skip
     """Initialise a new cluster from a backup or an archive.
 
-    The cluster must not be running; start it afterwards. An archive is a directory or a URL such as s3://bucket/path,
-    and `vaultdb archive list` shows the times and revisions that it covers.
+    The cluster must not be running; start it afterwards. A backup is a directory or a tar file. An archive is a
+    directory or a URL such as s3://bucket/path, and `vaultdb archive list` shows the times and revisions that it
+    covers.
     """
     configuration, _ = options.load()
     chosen = {node.id: node for node in (find_node(configuration, name) for name in names)}
     nodes = list(chosen.values()) or [configuration.node(address.id) for address in configuration.nodes]
     backup = None if reader.is_archive(source) else local_path(source)
     if backup is not None:
-        verify.load(backup)
+        if backup.is_dir() or not backup.exists():
+            verify.load(backup)
         if moment is not None or timeline is not None:
             raise click.UsageError(f"--at and --timeline require an archive, but {source} is a single backup.")
     restore.check_targets(configuration, nodes)
     with (
-        _backup_from_archive(configuration, source, moment, timeline) if backup is None else nullcontext(backup)
+        _backup_from_archive(configuration, source, moment, timeline)
+        if backup is None
+        else verify.as_directory(backup, nearest_existing(configuration.data_path))
     ) as directory:
         manifest = verify.load(directory)
         bump = lineage.choose_bump(

@@ -21,7 +21,6 @@ from vaultdb.storage.db.layout import DATA, KEYSPACE_END, RETAINED, STATE_END, T
 from vaultdb.storage.integrity.digest import StateDigest
 
 _TABLE_SUFFIX = ".sst"
-_META_KEYS = 2
 
 
 class DatabaseSummary(NamedTuple):
@@ -97,12 +96,3 @@ def recorded_ms(directory: Path) -> int:
     with open_read_only(directory) as engine:
         clock_ms, (stored,) = engine.position().clock_ms, engine.rows((kv_rows.TIME,))
     return clock_ms if stored is None else kv_rows.parse_time(stored).recorded_ms(clock_ms)
-
-
-def keys_estimate(directory: Path) -> int:
-    """Estimate the number of keys without reading them.
-
-    The result is exact if no key was overwritten or deleted since the tables were compacted.
-    """
-    with open_read_only(directory) as engine:
-        return max(0, engine.keys_estimate() - _META_KEYS)
