@@ -18,6 +18,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -72,8 +73,21 @@ def extensions() -> list[Any]:
 def _correct_slices(runtime: Path) -> None:
     """In mypyc 2.4, a slice of bytes whose start is after its end raises SystemError. It must be empty."""
     code = runtime.read_text(encoding="utf-8")
-    corrected = code.replace("slice_len = endn - startn;", "slice_len = endn > startn ? endn - startn : 0;")
+    correction = "slice_len = endn > startn ? endn - startn : 0;"
+    corrected = code.replace("slice_len = endn - startn;", correction)
+    if correction not in corrected and not _are_slices_correct():
+        raise RuntimeError(f"this version of mypyc slices bytes wrongly, and the correction does not fit {runtime}")
     runtime.write_text(corrected, encoding="utf-8")
+
+
+def _are_slices_correct() -> bool:
+    """Compile and run a slice with mypyc's runtime as it is installed."""
+    with tempfile.TemporaryDirectory() as directory:
+        source = "def cut(data: bytes, start: int, end: int) -> bytes:\n    return data[start:end]\n"
+        Path(directory, "probe.py").write_text(source, encoding="ascii")
+        subprocess.run([sys.executable, "-m", "mypyc", "probe.py"], cwd=directory, check=True, capture_output=True)
+        command = [sys.executable, "-c", "import probe; assert probe.cut(b'abc', 2, 1) == b''"]
+        return subprocess.run(command, cwd=directory, capture_output=True).returncode == 0
 
 
 def main(directory: Path) -> None:

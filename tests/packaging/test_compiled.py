@@ -60,6 +60,26 @@ def test_the_compiled_modules_avoid_what_mypyc_changes_silently(monkeypatch: pyt
     assert found == []
 
 
+@pytest.mark.long
+@pytest.mark.ci
+@needs_build
+def test_the_modules_can_be_translated_to_c(tmp_path: Path) -> None:
+    for package in ("vaultdb", "monitor"):
+        shutil.copytree(PROJECT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(PROJECT / "pyproject.toml", tmp_path)
+    run_in(tmp_path, "-c", f"import runpy; runpy.run_path({str(SCRIPT)!r})['extensions']()")
+    assert any("RaftNode" in path.read_text() for path in tmp_path.glob("build/**/*raft*.c"))
+
+
+@pytest.mark.long
+@needs_build
+def test_the_build_fails_if_the_needed_correction_does_not_apply(tmp_path: Path) -> None:
+    """Once the locked mypyc slices correctly, this test fails, and the correction can be deleted."""
+    (runtime := tmp_path / "bytes_ops.c").write_text("length = end - start;")
+    with pytest.raises(RuntimeError, match="slices bytes wrongly"):
+        runpy.run_path(str(SCRIPT))["_correct_slices"](runtime)
+
+
 @pytest.fixture(scope="module")
 def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The C code is built without optimization, which would take most of the time and test only the C compiler."""
