@@ -36,6 +36,7 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from tests import fork_server, time_slices
+from tests.released.releases import RELEASES
 from tests.repetitions import repetitions
 from vaultdb.config import LoggingSettings, load
 from vaultdb.runtime import logs
@@ -67,6 +68,12 @@ _RELEASE_TESTS = (
     ),
 )  # fmt: skip
 """The long tests in these folders and files, and those with one of `_RELEASE_FIXTURES`, get the marker `release`."""
+_RELEASE_FRONTENDS = ("service", "tls")
+"""The front ends over which only `make test-release` repeats the tests of the HTTP API."""
+_PROGRAM_TESTS = tuple(f"tests/released/test_{name}.py" for name in ("http", "pages", "rolling_upgrade"))
+"""In these files, the releases between the oldest and the newest wait for `make test-release`. The data of all releases
+is always tested.
+"""
 _CHUNK_SIZES = (
     "kv.state.READ_KEYS",
     "kv.transactions.READ_KEYS",
@@ -144,7 +151,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if fixtures & _LONG_FIXTURES:
             item.add_marker("long")
         is_listed = item.nodeid.startswith(_RELEASE_TESTS) and not item.get_closest_marker("ci")
-        if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or is_listed):
+        if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or is_listed or _is_variant(item)):
             item.add_marker("release")
     # These come after `release`, so that `make test-long` runs them in every folder.
     full = [item for item in items if hasattr(item, "callspec") and item.callspec.params.get("effort") == 1]
@@ -154,6 +161,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker("repetition")
     yield
     items[:] = _scheduled(items)
+
+
+def _is_variant(item: pytest.Item) -> bool:
+    """Return whether a case only repeats another one over a further front end, or with a further release."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if item.nodeid.startswith(_PROGRAM_TESTS):
+        return parameters.get("release") in RELEASES[1:-1]
+    return parameters.get("frontend") in _RELEASE_FRONTENDS
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -18,13 +18,13 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def distinct_pages(kind: str) -> list[tuple[Path, str]]:
-    """Return the recorded pages that have examples of this kind, except those that repeat another release's."""
+    """Return the recorded pages that have examples of this kind, except those that a later release repeats."""
     found: dict[str, tuple[Path, str]] = {}
     for release in RELEASES:
         if (release / PAGES).exists():
             for page, recorded in read(release, PAGES).items():
                 if examples := [example | {"line": 0} for example in recorded[kind]]:
-                    found.setdefault(repr(examples), (release, page))
+                    found[repr(examples)] = release, page
     return list(found.values())
 
 

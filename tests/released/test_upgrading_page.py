@@ -42,7 +42,7 @@ def test_every_version_has_its_line() -> None:
 
 
 def test_chaos_runs_upgrade_from_the_latest_release() -> None:
-    latest = max(RELEASES, key=lambda release: [*map(int, state.expected(release)["version"].split("."))])
+    latest = RELEASES[-1]
     assert latest.name == PREVIOUS_RELEASE
 
 
