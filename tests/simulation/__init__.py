@@ -7,6 +7,7 @@
     python -m tests.simulation --first 2000000                the same, with the real gateway, state machine and cache
     python -m tests.simulation --first 3000000                the same, with sites, spares and leader priorities
     python -m tests.simulation --first 4000000                the same, with wrong or late names and broken links too
+    python -m tests.simulation --first 5000000                Redis transactions that wait, with a model of Raft
     python -m tests.simulation --minutes 10                   run as many seeds as fit in the time
     python -m tests.simulation --first 42 --seeds 1 --trace   run one seed, and print its full trace
     python -m tests.simulation --bugs [PATTERN]               plant each known bug, and run seeds until it is found
@@ -27,6 +28,7 @@ a time limit.
     leases              the safety properties of read leases; read_leases.pml models them for Spin
     queued_writes       bursts of asynchronous writes, and the checks of their order and delay
     read_path           all kinds of commands and reads at a lease holder, with the real code in place of the models
+    transactions        Redis clients that pipeline, block, disconnect and lose their tokens, with the real api
     standby             automatic replacement and leader priorities, under long outages and flapping links
     links               exchanged addresses, late names, and the leader's decisions while single links are broken
     real_logs           real log files in addition to the model, and requests while a minority stays down

@@ -19,9 +19,10 @@ from tests.simulation import rendering
 from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.links import LinkCluster
-from tests.simulation.plan import LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS
+from tests.simulation.plan import LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS, TRANSACTION_SEEDS
 from tests.simulation.read_path.cluster import ReadPathCluster
 from tests.simulation.standby import StandbyCluster
+from tests.simulation.transactions.cluster import TransactionCluster
 from tests.simulation.world import TRACE_LINES
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
@@ -71,6 +72,8 @@ def run_seed(seed: int, **options: Any) -> Cluster:
 
 
 def _cluster_of(seed: int, **options: Any) -> Cluster:
+    if seed >= TRANSACTION_SEEDS:
+        return TransactionCluster(seed, **options)
     if seed >= STANDBY_SEEDS:
         return (LinkCluster if seed >= LINK_SEEDS else StandbyCluster)(seed, **options)
     return (ReadPathCluster if seed >= READ_PATH_SEEDS else Cluster)(seed, **options)
