@@ -22,6 +22,8 @@ extraNames: []
 fullnameOverride: ""
 # The host name of the first node is NAME-0.NAME, followed by this domain unless it is empty.
 domain: "{{ .Release.Namespace }}.svc"
+# The DNS domain of Kubernetes. The certificates also name the pods and the Services with it.
+clusterDomain: cluster.local
 # The address on which the pods listen. Use "::" if they have only IPv6 addresses.
 listen: 0.0.0.0
 
@@ -34,15 +36,32 @@ storage:
 resources:
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 2Gi}
+# These override the resources of the Jobs (50m CPU, 128Mi to 512Mi) and of each node's sidecar (10m CPU, 32Mi).
+hookResources: {}
+sidecarResources: {}
 
-# The nodes are spread evenly over the machines. With 3, pods stay pending rather than give one machine a majority.
+# No machine gets more than replicas / minMachines voters, rounded up. With 3, pods stay pending rather than give one
+# machine a majority. The scheduler prefers to spread the nodes in any case.
 minMachines: 1
+# These labels are added to all objects and pods of the chart.
+commonLabels: {}
 # These apply to all pods of the chart.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+podLabels: {}
+podSecurityContext:
+  runAsNonRoot: true
+  # On OpenShift, set these three to null.
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
 # These apply to the nodes, which a change restarts one at a time.
 podAnnotations: {}
+affinity: {}
+# Environment variables of the nodes, the monitor and the archiver, such as {name: TZ, value: UTC}. Put settings into
+# `config` instead.
+extraEnv: []
 
 # The Service for clients, NAME-client.
 service:
@@ -98,7 +117,8 @@ podMonitor:
   enabled: false
   # The labels by which your Prometheus selects both.
   labels: {}
-  # The rules cover all clusters that a Prometheus scrapes, so only one release needs them.
+  # The rules cover all clusters that a Prometheus scrapes, so only one release needs them. Each release also gets two
+  # rules about its own missing pods.
   rules: true
 
 networkPolicy:
@@ -106,3 +126,6 @@ networkPolicy:
   # The NetworkPolicy peers that may reach the client ports and the monitor. By default, these are the namespace's pods.
   clients:
     - podSelector: {}
+  # Egress rules, for a namespace that denies outgoing traffic. They must cover the API server, the archive and the alert
+  # receivers. If there are any, the chart adds rules for its own pods and for DNS on port 53.
+  egress: []

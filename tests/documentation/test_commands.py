@@ -30,6 +30,10 @@ ELSEWHERE = {
         "packaging/test_kubernetes.py",
         "test_own_keys_a_spare_the_archiver_refused_upgrades_and_a_rollback",
     ),
+    "kubectl delete job vaultdb-before ": (
+        "packaging/test_kubernetes_maintenance.py",
+        "test_a_rendered_chart_is_applied_twice_in_a_namespace_with_a_quota",
+    ),
     **dict.fromkeys(
         ("kubectl create secret ", "kubectl delete statefulset "),
         ("packaging/test_kubernetes.py", "test_a_cluster_from_the_earlier_manifests_runs_and_is_taken_over"),

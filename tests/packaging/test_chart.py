@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import yaml
 
 import vaultdb
 from tests.packaging.kubernetes.cluster import PATH, require
+from tests.packaging.test_monitoring import needs_promtool, promtool
 from vaultdb import config
 from vaultdb.cluster import defaults
 
@@ -22,16 +24,16 @@ CHART = PROJECT / "packaging" / "helm"
 ROOT_HASH = {"VAULTDB_SECURITY__ROOT_TOKEN_SHA256": "0" * 64}
 
 
-def helm(*arguments: str, values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+def helm(*arguments: str, values: dict[str, Any], chart: Path = CHART) -> subprocess.CompletedProcess[str]:
     require("helm")
-    command = ["helm", *arguments, str(CHART), "--values", "-"]
+    command = ["helm", *arguments, str(chart), "--values", "-"]
     text = json.dumps({"image": "vaultdb"} | values)
     return subprocess.run(command, input=text, env={"PATH": PATH}, capture_output=True, text=True)
 
 
-def render(**values: Any) -> dict[str, Any]:
+def render(chart: Path = CHART, /, **values: Any) -> dict[str, Any]:
     """Return the objects by kind and name."""
-    done = helm("template", "vaultdb", "--namespace", "desk", values=values)
+    done = helm("template", "vaultdb", "--namespace", "desk", values=values, chart=chart)
     assert done.returncode == 0, done.stderr
     return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(done.stdout)}
 
@@ -54,7 +56,7 @@ def test_the_chart_matches_the_release_the_image_and_the_production_settings() -
     ]
     assert config.load(defaults.PRODUCTION, environment={}, overrides=overrides) == production
     schema = json.loads((CHART / "values.schema.json").read_text())["properties"]
-    assert schema.keys() - {"global"} == values.keys()
+    assert schema.keys() - {"global", "enabled"} == values.keys()
     sections = {name for name, value in vars(production).items() if dataclasses.is_dataclass(value)}
     assert schema["config"]["properties"].keys() == sections
 
@@ -70,6 +72,12 @@ def test_the_chart_passes_the_linter() -> None:
     ("values", "reason"),
     [
         ({"image": ""}, "set the value `image`"),
+        ({"enabled": False}, "parent chart"),
+        ({"podLabels": {"app": "mine"}}, "podLabels"),
+        ({"commonLabels": {"team": "desk 7"}}, "team"),
+        ({"affinity": {"nodeAfinity": {}}}, "nodeAfinity"),
+        ({"extraEnv": [{"name": "VAULTDB_CLUSTER__NAME", "value": "other"}]}, "put settings into the value `config`"),
+        ({"networkPolicy": {"egress": [{}]}}, "needs networkPolicy.enabled"),
         ({"replicas": 4}, "replicas"),
         ({"replica": 3}, "replica"),
         ({"spares": 4}, "spares"),
@@ -160,3 +168,86 @@ def test_the_network_policy_admits_all_pods_of_the_chart_and_only_nodes_as_peers
     assert {*own["podSelector"]["matchExpressions"][0]["values"]} == {
         one["metadata"]["labels"]["app"] for one in templates
     }
+
+
+def test_the_chart_has_a_copy_of_the_alert_rules_and_no_links() -> None:
+    assert not any(path.is_symlink() for path in CHART.rglob("*"))
+    assert (CHART / "files/alerts.yml").read_text() == (PROJECT / "packaging/monitoring/alerts.yml").read_text()
+
+
+@pytest.mark.long
+@needs_promtool
+def test_missing_pods_raise_alerts_but_a_restart_does_not(tmp_path: Path) -> None:
+    rules = render(replicas=3, podMonitor={"enabled": True})["PrometheusRule/vaultdb-pods"]["spec"]
+    (tmp_path / "rules.yml").write_text(json.dumps(rules))
+    series = [
+        {"series": f'up{{job="vaultdb/desk/vaultdb", instance="{number}"}}', "values": values}
+        for number, values in enumerate(("1 1 stale 1x7 stale", "1x20 stale", "1x20 stale"))
+    ]
+    checks = [
+        {
+            "expr": 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[8m]))',
+            "eval_time": time,
+            "exp_samples": [{"value": 1, "labels": f'{{alertname="{name}"}}'} for name in names],
+        }
+        for time, names in (("8m", []), ("15m", ["VaultDBPodMissing"]), ("5h", ["VaultDBNoPods"]))
+    ]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    promtool("test", "rules", tmp_path / "test.yml")
+
+
+@pytest.mark.long
+def test_all_objects_and_pods_can_meet_the_policies_of_a_namespace() -> None:
+    limits, outside = {"limits": {"cpu": 1}}, {"ports": [{"port": 443}]}
+    objects = render(
+        commonLabels={"team": "desk"},
+        podLabels={"mesh": "off"},
+        podSecurityContext=dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup")),
+        archiver={"location": "s3://bucket", "resources": limits},
+        monitor={"resources": limits},
+        podMonitor={"enabled": True},
+        networkPolicy={"enabled": True, "egress": [outside]},
+        **dict.fromkeys(("resources", "hookResources", "sidecarResources"), limits),
+    )
+    for one in objects.values():
+        assert (one["metadata"]["namespace"], one["metadata"]["labels"]["team"]) == ("desk", "desk")
+        if pod := one.get("spec", {}).get("template"):
+            assert pod["metadata"]["labels"].items() >= {("team", "desk"), ("mesh", "off")}
+            assert pod["spec"]["securityContext"].keys() == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+            for container in (*pod["spec"]["containers"], *pod["spec"].get("initContainers", ())):
+                assert [amounts.keys() for amounts in container["resources"].values()] == [{"cpu", "memory"}] * 2
+    assert all(outside in objects[f"NetworkPolicy/{name}"]["spec"]["egress"] for name in ("vaultdb", "vaultdb-hook"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("secure", [False, True])
+def test_affinity_and_variables_are_added_to_those_of_the_chart(secure: bool) -> None:
+    field, variable = "preferredDuringSchedulingIgnoredDuringExecution", {"name": "TZ", "value": "UTC"}
+    affinity = {"podAntiAffinity": {field: [{"weight": 1, "podAffinityTerm": {"topologyKey": "rack"}}]}}
+    pod = render(secure=secure, affinity=affinity, extraEnv=[variable])["StatefulSet/vaultdb"]["spec"]["template"]
+    terms = pod["spec"]["affinity"]["podAntiAffinity"][field]
+    assert [term["podAffinityTerm"]["topologyKey"] for term in terms] == ["rack", "kubernetes.io/hostname"]
+    first, *others = pod["spec"]["containers"][0]["env"]
+    assert (first, len(others)) == (variable, secure)
+
+
+@pytest.mark.long
+def test_a_value_that_only_hooks_use_changes_an_ordinary_object_but_no_pod() -> None:
+    usual, changed = (render(clusterDomain=name)["StatefulSet/vaultdb"] for name in ("cluster.local", "desk.example"))
+    assert usual["metadata"] != changed["metadata"]
+    assert usual["spec"] == changed["spec"]
+
+
+@pytest.mark.long
+def test_a_parent_chart_can_include_the_chart_twice_or_disable_it(tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "charts/vaultdb")
+    values = {name: {"image": "vaultdb", "fullnameOverride": name, "enabled": name != "c"} for name in "abc"}
+    dependencies = [
+        {"name": "vaultdb", "version": "*", "alias": name, "condition": f"{name}.enabled"} for name in values
+    ]
+    parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": dependencies}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    objects = render(tmp_path, **values)
+    assert "StatefulSet/c" not in objects
+    assert len({objects[f"StatefulSet/{name}"]["metadata"]["annotations"]["vaultdb/owner"] for name in "ab"}) == 2

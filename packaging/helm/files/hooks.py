@@ -1,7 +1,9 @@
 """The chart's hooks, which run before and after every installation, upgrade and rollback.
 
-    before   creates missing keys, adds new nodes as learners, and takes the votes from the nodes that will leave
-    after    creates the pods' tokens, gives the votes to as many nodes as `replicas` says, and removes those that left
+    before   refuses changes that cannot work, creates missing keys, adds new nodes as learners, and takes the votes
+             from the nodes that will leave
+    after    creates the pods' tokens, gives the votes to as many nodes as `replicas` says, removes those that left,
+             and restarts the pods if the root token has changed
 
 A node is thus a member for as long as its pod runs, and has a vote only while its pod is wanted. No pod needs the
 second hook to become ready, because `helm --wait` runs that hook only once all are. Every step looks at the current
@@ -10,25 +12,23 @@ state first, so the next upgrade completes an interrupted one.
 
 from __future__ import annotations
 
-import base64
+import contextlib
 import dataclasses
 import datetime
-import http.client
 import json
 import os
 import re
-import ssl
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
+import checks
 from cryptography import x509
+from kube import Document, HookFailed, Release, annotation, kubernetes, read_secret, retry, update_secret
 
 from vaultdb import config
 from vaultdb.client.admin import ClusterAdmin
+from vaultdb.cluster.provisioning import credentials
 from vaultdb.errors import Unauthorized, VaultError
 from vaultdb.net import tokens
 from vaultdb.net.hosts import canonical
@@ -36,96 +36,15 @@ from vaultdb.net.tls import trust_of
 
 CONFIG = "/etc/vaultdb/production.toml"
 KEYS = Path("/etc/vaultdb/keys")
-ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 RENEW_BEFORE = datetime.timedelta(days=365)
 RESIZE_WAIT_S = 60
 """How long the first hook waits for the cluster to allow a change of its size."""
-
-Document = dict[str, Any]
-
-
-class HookFailed(Exception):
-    """A step cannot be completed now. The message gives the reason."""
-
-
-@dataclasses.dataclass(frozen=True)
-class Release:
-    """What templates/hooks.yaml passes in the variable RELEASE."""
-
-    name: str
-    namespace: str
-    replicas: int
-    secure: bool
-    existing_secret: str
-    client_names: list[str]
-    """The names besides its own for which a node's certificate must be valid."""
-    monitor_names: list[str]
-    token_rights: dict[str, list[str]]
-    timeout_s: int
-
-    @property
-    def keys_secret(self) -> str:
-        return self.existing_secret or f"{self.name}-keys"
-
-    @property
-    def tokens_secret(self) -> str:
-        return f"{self.name}-tokens"
-
-
-def kubernetes(method: str, path: str, body: Document | None = None) -> Document | None:
-    """Send a request to the API server. Return None if the object does not exist."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(ACCOUNT / "ca.crt")
-    host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
-    headers = {
-        "Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}",
-        "Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json",
-    }
-    connection = http.client.HTTPSConnection(host, port, timeout=60, context=context)
-    try:
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        text = response.read().decode()
-    except (OSError, http.client.HTTPException) as error:
-        raise HookFailed(f"the Kubernetes API server did not answer: {error}") from error
-    if response.status == 404:
-        return None
-    if response.status >= 300:
-        raise HookFailed(f"Kubernetes refused {method} {path}: {text}")
-    return dict(json.loads(text))
-
-
-def read_secret(release: Release, name: str) -> dict[str, bytes]:
-    found = kubernetes("GET", f"/api/v1/namespaces/{release.namespace}/secrets/{name}") or {}
-    return {file: base64.b64decode(text) for file, text in found.get("data", {}).items()}
-
-
-def update_secret(release: Release, name: str, files: dict[str, bytes]) -> None:
-    """Set `files` in a Secret. Helm does not own it, so it outlives the release, as the volumes do."""
-    path = f"/api/v1/namespaces/{release.namespace}/secrets"
-    data = {file: base64.b64encode(content).decode() for file, content in files.items()}
-    if kubernetes("PATCH", f"{path}/{name}", {"data": data}) is None:
-        kubernetes("POST", path, {"metadata": {"name": name, "labels": {"app": release.name}}, "data": data})
 
 
 def vaultdb(*arguments: str) -> None:
     done = subprocess.run(["vaultdb", *arguments, "--config", CONFIG], capture_output=True, text=True)
     if done.returncode:
         raise HookFailed(done.stderr.strip().rpartition("Error: ")[2])
-
-
-def retry(step: Callable[[], None], timeout_s: float) -> None:
-    deadline, reported = time.monotonic() + timeout_s, ""
-    while True:
-        try:
-            return step()
-        except (HookFailed, VaultError) as error:
-            if time.monotonic() >= deadline:
-                raise
-            if str(error) != reported:
-                reported = str(error)
-                print(f"Waiting: {reported}")
-        time.sleep(2)
 
 
 # Keys.
@@ -159,7 +78,7 @@ def certificate_fault(name: str, hosts: list[str], min_left: datetime.timedelta)
     return ""
 
 
-def check_keys(release: Release, cluster: config.Config) -> None:
+def check_keys(release: Release, cluster: config.Config, new_names: set[str]) -> None:
     """Raise HookFailed unless the user's own Secret has all that the pods need."""
     shared = ["ca.crt", "peers", *(["client.crt", "client.key"] if cluster.security.client_certs != "none" else [])]
     files = [*shared, *(f"{node.name}.peer-key" for node in cluster.nodes)]
@@ -167,35 +86,61 @@ def check_keys(release: Release, cluster: config.Config) -> None:
     hosts = {node.name: [node.host, service] for node in cluster.nodes} | {"monitor": []}
     faults = [f"{file} is missing" for file in files if not (KEYS / file).exists()]
     faults += filter(None, (certificate_fault(name, hosts[name], datetime.timedelta()) for name in hosts))
+    for host in sorted(new_names):
+        if all(certificate_fault(name, [host], datetime.timedelta()) for name in hosts):
+            faults.append(f"no certificate is valid for {host} in `extraNames`")
     if faults:
         advice = f"Create keys with `vaultdb config keys --alt-name {service}`"
         raise HookFailed(f"the Secret {release.keys_secret} cannot be used: {'; '.join(faults)}. {advice}")
 
 
-def complete_keys(release: Release, cluster: config.Config, before: dict[str, bytes]) -> None:
-    """Create keys for new nodes, and renew the certificates that lack a name or are in their last year."""
-
-    def create(names: list[str], alt_names: list[str], *options: str) -> None:
-        if not names:
-            return
-        if before and "ca.key" not in before:
-            raise HookFailed(
-                f"{', '.join(names)} need new certificates, but the Secret {release.keys_secret} lacks `ca.key`; add"
-                " that file, or supply all keys with the value `existingSecret`"
-            )
-        vaultdb("config", "keys", *names, *options, *(f"--alt-name={name}" for name in alt_names))
-        print(f"Created certificates for {', '.join(names)}.")
-
-    def renew(hosts: dict[str, list[str]], alt_names: list[str]) -> None:
-        due = [name for name in hosts if certificate_fault(name, [*hosts[name], *alt_names], RENEW_BEFORE)]
-        create(due, alt_names, "--certificates-only")
-
-    create([node.name for node in cluster.nodes if f"{node.name}.peer-key" not in before], release.client_names)
-    renew({node.name: [node.host] for node in cluster.nodes}, release.client_names)
-    renew({"monitor": []}, release.monitor_names)
-    if cluster.security.client_certs != "none":
-        renew({"client": []}, [])
+def complete_keys(release: Release, cluster: config.Config, before: dict[str, bytes], dropped: set[str]) -> None:
+    """Create keys for new nodes, and renew the certificates that lack a name, have one of the `dropped` names, or are
+    in their last year.
+    """
+    can_sign = not before or "ca.key" in before
+    wanted = {"monitor": release.monitor_names} | ({"client": []} if cluster.security.client_certs != "none" else {})
+    for node in cluster.nodes:
+        pod = f"{release.name}-{node.id}.{release.name}"
+        long = f"{pod}.{release.namespace}.svc"
+        aliases = [pod, f"{pod}.{release.namespace}", long, f"{long}.{release.cluster_domain}"] if can_sign else []
+        wanted[node.name] = [*dict.fromkeys([node.host, *aliases, *release.client_names])]
+    new = {node.name for node in cluster.nodes if f"{node.name}.peer-key" not in before}
+    for name, hosts in wanted.items():
+        has_dropped = any(not certificate_fault(name, [host], RENEW_BEFORE) for host in dropped - {*hosts})
+        if name in new or has_dropped or certificate_fault(name, hosts, RENEW_BEFORE):
+            if not can_sign:
+                raise HookFailed(
+                    f"{name} needs a new certificate, but the Secret {release.keys_secret} lacks `ca.key`; add that"
+                    " file, or supply all keys with the value `existingSecret`"
+                )
+            credentials.generate(cluster, [name], alt_names=[*map(canonical, hosts)], certificates_only=name not in new)
+            print(f"Created a certificate for {name}.")
     update_secret(release, release.keys_secret, {path.name: path.read_bytes() for path in KEYS.iterdir()})
+
+
+def apply_root_token(release: Release, digest: str) -> None:
+    """Restart the nodes and the monitor if the root token has changed. Raises HookFailed until all have restarted."""
+
+    def check_rolled_out(name: str) -> None:
+        found = kubernetes("GET", release.path("statefulsets", name))
+        if found and (
+            found["status"].get("observedGeneration") != found["metadata"]["generation"]
+            or {found["status"].get(f"{kind}Replicas", 0) for kind in ("ready", "updated")}
+            != {found["spec"]["replicas"]}
+        ):
+            raise HookFailed(f"the old root token is valid until all pods of {name} have restarted and are ready")
+
+    stored = read_secret(release, release.tokens_secret)
+    if stored.get("root.sha256", digest.encode()) == digest.encode() and not stored.get("root.pending"):
+        return
+    check_rolled_out(release.name)  # A second rolling restart could stop a second pod.
+    update_secret(release, release.tokens_secret, {"root.sha256": digest.encode(), "root.pending": b"true"})
+    template = {"metadata": {"annotations": {"vaultdb/root-token": digest[:8]}}}
+    for name in (release.name, f"{release.name}-monitor"):
+        kubernetes("PATCH", release.path("statefulsets", name), {"spec": {"template": template}})
+        check_rolled_out(name)
+    update_secret(release, release.tokens_secret, {"root.pending": b""})
 
 
 # Members and tokens.
@@ -217,7 +162,39 @@ class Cluster:
         if any(row["role"] != "learner" or row.get("spare") for row in self._leaving()):
             self._switch_over()
 
+    def exists(self) -> bool:
+        """Return whether any node reports that it belongs to a cluster, with or without a quorum."""
+        security = self._config.security
+        token, trust = tokens.find(security.token_file), trust_of(security)
+        for node in self._config.nodes:
+            admin = ClusterAdmin([(node.host, node.http_port)], timeout_s=5, trust=trust, token=token)
+            with contextlib.suppress(VaultError):
+                if admin.members(stale=True)["cluster_id"]:
+                    return True
+        return False
+
+    def check_identities(self, value: str) -> None:
+        """Refuse a change of `value` unless the members have the host names, the CA and the keys of the release."""
+        stored = read_secret(self._release, self._release.tokens_secret) if self._release.secure else {}
+        admin = self._admin_with(stored["node.token"].decode()) if "node.token" in stored else self._admin
+        refusal = f"`{value}` cannot change, because"
+        try:
+            rows = {row["name"]: row for row in admin.members()["members"]}
+        except VaultError as error:
+            raise HookFailed(f"{refusal} the cluster cannot be reached with the new value: {error}") from error
+        for node in self._config.nodes:
+            row = rows.get(node.name, {})
+            if row and row["host"] != node.host:
+                raise HookFailed(f"{refusal} the cluster knows {node.name} as {row['host']}")
+            keys = row.get("public_keys") if self._release.secure else None
+            if keys and credentials.public_key_of(self._config, node.name) not in keys:
+                raise HookFailed(f"{refusal} the cluster does not know the new {node.name}.peer-key")
+
     def finish(self) -> None:
+        self._members()  # This fails until the cluster has been founded.
+        record = {"metadata": {"annotations": {checks.CLUSTER_NAME: self._config.cluster.name}}}
+        for node in self._config.nodes:
+            kubernetes("PATCH", self._release.path("persistentvolumeclaims", self._release.claims[node.id]), record)
         if self._release.secure:
             self._create_tokens()
         self.prepare()
@@ -267,6 +244,10 @@ class Cluster:
             token = self._admin.create_token({"name": name, "may": rights})["token"]
             update_secret(self._release, self._release.tokens_secret, {file: token.encode()})
             print(f"Created the token {name}.")
+        for kind in {"archiver", "prometheus"} - self._release.token_rights.keys():
+            if f"helm-{kind}" in existing:
+                self._admin.revoke_token(f"helm-{kind}")
+                print(f"Revoked the token helm-{kind}.")
 
     def _is_valid(self, token: str) -> bool:
         try:
@@ -297,30 +278,67 @@ class Cluster:
         return [row for row in self._members() if row["name"] not in self._wanted and self._is_pod(row)]
 
 
+def changed_identity(release: Release, running: Document, cluster: config.Config) -> str:
+    """Return the value with which the nodes would get other host names or keys, or an empty string."""
+    if (nodes := checks.running_config(release).get("node")) and nodes[0]["host"] != cluster.nodes[0].host:
+        return "domain"
+    for volume in running["spec"]["template"]["spec"]["volumes"]:
+        if volume["name"] == "all-keys" and volume["projected"]["sources"][0]["secret"]["name"] != release.keys_secret:
+            return "existingSecret"
+    return ""
+
+
+def delete_stateful_set(release: Release) -> None:
+    """Delete the nodes' StatefulSet, which Helm then creates again. Raises HookFailed until its pods are gone."""
+    if kubernetes("DELETE", release.path("statefulsets", release.name), {"propagationPolicy": "Foreground"}):
+        raise HookFailed("the pods of the earlier attempt to install the cluster have not stopped yet")
+
+
 def before(release: Release) -> None:
-    running = kubernetes("GET", f"/apis/apps/v1/namespaces/{release.namespace}/statefulsets/{release.name}")
-    if running and running["metadata"].get("annotations", {}).get("vaultdb/secure") == json.dumps(not release.secure):
-        raise HookFailed(
-            "`secure` cannot change while the nodes run, because encrypted and unencrypted nodes cannot communicate."
-            " Uninstall the release, which keeps the volumes, and install it again"
-        )
-    files = fetch_keys(release, may_create=not (running or release.existing_secret)) if release.secure else {}
-    cluster = config.load(CONFIG)
+    checks.check_image(release)
+    checks.check_objects(release)
+    running = kubernetes("GET", release.path("statefulsets", release.name))
+    is_founded = bool(running and checks.is_founded(release, running))
+    files, old_root = {}, ""
     if release.secure:
-        if release.existing_secret:
-            check_keys(release, cluster)
-        else:
-            complete_keys(release, cluster, files)
+        if running:  # No node starts without this hash.
+            old_root = read_secret(release, release.tokens_secret).get("root.sha256", b"").decode()
+        files = fetch_keys(release, may_create=not (is_founded or old_root or release.existing_secret))
+    cluster = config.load(CONFIG)
+    checks.check_cluster_name(release, cluster.cluster.name)
+    names = set(release.extra_names)
+    old_names = set(json.loads(annotation(running, "vaultdb/extra-names") or json.dumps(release.extra_names)))
+    if release.existing_secret:
+        check_keys(release, cluster, names - old_names)
+
+    # A rolling restart waits for each pod to become ready, which none does before the cluster has been founded.
+    is_repair = running and not is_founded and annotation(running, "vaultdb/values") != release.values_digest
+    if running and is_repair and running.get("status", {}).get("replicas") and not Cluster(release, cluster).exists():
+        retry(lambda: delete_stateful_set(release), release.timeout_s)
+        running, old_root = None, ""
+
+    if running and (value := changed_identity(release, running, cluster)):
+        Cluster(release, cluster).check_identities(value)
+    is_resized = running and running["spec"]["replicas"] != len(cluster.nodes)
+    if is_resized and old_root not in ("", cluster.security.root_token_sha256):
+        raise HookFailed("the root token and the number of pods cannot change together; upgrade with the token first")
+    if release.secure and not release.existing_secret:
+        complete_keys(release, cluster, files, old_names - names)
+    if release.secure and not old_root:
         update_secret(release, release.tokens_secret, {"root.sha256": cluster.security.root_token_sha256.encode()})
     # Other upgrades do not need the cluster, so that they can repair one that is down.
-    if running and running["spec"]["replicas"] != len(cluster.nodes):
+    if is_resized:
         retry(Cluster(release, cluster).prepare, min(RESIZE_WAIT_S, release.timeout_s))
 
 
 def after(release: Release) -> None:
-    if release.secure:
-        fetch_keys(release, may_create=False)
-    retry(Cluster(release, config.load(CONFIG)).finish, release.timeout_s)
+    def finish() -> None:
+        if release.secure:  # `kubectl apply` starts both Jobs at once, so even the keys may not exist yet.
+            fetch_keys(release, may_create=False)
+            apply_root_token(release, config.load(CONFIG).security.root_token_sha256)
+        Cluster(release, config.load(CONFIG)).finish()
+
+    retry(finish, release.timeout_s)
 
 
 def main() -> None:

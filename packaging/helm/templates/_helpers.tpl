@@ -1,9 +1,31 @@
+{{- /* `helm upgrade --reuse-values` ignores the defaults of values that are newer than the release, so those may be missing. */ -}}
+
 {{- define "vaultdb.name" -}}
+{{- if eq (toString .Values.enabled) "false" -}}
+{{- fail "enabled=false works only as the `condition` of a dependency in a parent chart" -}}
+{{- end -}}
 {{- $name := .Values.fullnameOverride | default (ternary .Release.Name (print .Release.Name "-vaultdb") (contains "vaultdb" .Release.Name)) -}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,43}$" $name) -}}
 {{- fail (printf "the name %s must begin with a letter, and have no dots and at most 44 characters; set fullnameOverride" $name) -}}
 {{- end -}}
 {{- $name -}}
+{{- end }}
+
+{{- define "vaultdb.owner" -}}
+{{- .Release.Name }}/{{ dir .Template.BasePath -}}
+{{- end }}
+
+{{- define "vaultdb.valuesDigest" -}}
+{{- toJson .Values | sha256sum -}}
+{{- end }}
+
+{{- define "vaultdb.clusterDomain" -}}
+{{- .Values.clusterDomain | default "cluster.local" -}}
+{{- end }}
+
+{{- define "vaultdb.hookResources" -}}
+{{- $default := fromYaml "{requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 512Mi}}" -}}
+{{- mergeOverwrite $default (.Values.hookResources | default dict) | toJson -}}
 {{- end }}
 
 {{- define "vaultdb.keysSecret" -}}
@@ -20,26 +42,42 @@
 {{- $root := first . -}}
 {{- $short := print (include "vaultdb.name" $root) "-" (last .) -}}
 {{- $long := print $short "." $root.Release.Namespace -}}
-{{- concat (list $short $long (print $long ".svc") (print $long ".svc.cluster.local")) $root.Values.extraNames | toJson -}}
+{{- concat (list $short $long (print $long ".svc") (print $long ".svc." (include "vaultdb.clusterDomain" $root))) $root.Values.extraNames | toJson -}}
 {{- end }}
 
 {{- /* Selectors use only the label `app`, so that they also match the pods of a cluster that is taken over. */ -}}
-{{- define "vaultdb.labels" -}}
+{{- define "vaultdb.commonLabels" -}}
 app.kubernetes.io/name: vaultdb
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- with .Values.commonLabels }}{{ toYaml . | nindent 0 }}{{ end }}
+{{- end }}
+
+{{- define "vaultdb.labels" -}}
+{{ include "vaultdb.commonLabels" . }}
+helm.sh/chart: {{ print .Chart.Name "-" .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
+{{- end }}
+
+{{- /* Pods lack the chart's version, because Flux can change that with every commit, which would restart them. */ -}}
+{{- define "vaultdb.podLabels" -}}
+{{- mergeOverwrite (include "vaultdb.commonLabels" . | fromYaml) (.Values.podLabels | default dict) | toYaml -}}
 {{- end }}
 
 {{- /* The fields that all pods share. */ -}}
 {{- define "vaultdb.pod" -}}
 enableServiceLinks: false
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+  {{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+  {{- $given := .Values.podSecurityContext | default dict }}
+  {{- if not (hasKey $given "runAsNonRoot") }}{{/* The defaults of values.yaml are missing. */}}
+  {{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) }}
+  {{- end }}
+  {{- range $field, $value := $given }}{{ $_ := set $context $field $value }}{{ end }}
+  {{- range $field, $value := $context }}
+  {{- if not (kindIs "invalid" $value) }}
+  {{ $field }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
 {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{ toJson . }}
@@ -55,10 +93,18 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 {{- end }}
 
-{{- /* Completes the configuration with the hash of the root token, which is not known when the chart is rendered. */ -}}
+{{- /* The user's variables, and the hash of the root token, which is not known when the chart is rendered. */ -}}
 {{- define "vaultdb.env" -}}
-{{- if .Values.secure -}}
+{{- range .Values.extraEnv -}}
+{{- if regexMatch "^(VAULTDB_|HOSTNAME$)" .name -}}
+{{- fail (printf "extraEnv cannot set %s; put settings into the value `config`, where they are checked" .name) -}}
+{{- end -}}
+{{- end -}}
+{{- if or .Values.secure .Values.extraEnv -}}
 env:
+{{- end }}
+{{- with .Values.extraEnv }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- if .Values.secure }}
   - name: VAULTDB_SECURITY__ROOT_TOKEN_SHA256
     valueFrom: {secretKeyRef: {name: {{ include "vaultdb.name" . }}-tokens, key: root.sha256}}
 {{- end }}
@@ -99,4 +145,12 @@ spec:
   {{- with $root.Values.storage.className }}
   storageClassName: {{ . | quote }}
   {{- end }}
+{{- end }}
+
+{{- define "vaultdb.egress" -}}
+{{- if not .Values.networkPolicy.enabled }}{{ fail "networkPolicy.egress needs networkPolicy.enabled=true" }}{{ end -}}
+{{- $name := include "vaultdb.name" . -}}
+- to: [{podSelector: {matchExpressions: [{key: app, operator: In, values: [{{ $name }}, {{ $name }}-monitor]}]}}]
+- ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+{{ toYaml .Values.networkPolicy.egress }}
 {{- end }}

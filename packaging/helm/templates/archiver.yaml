@@ -5,6 +5,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}-archiver
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   replicas: 1
@@ -14,7 +15,7 @@ spec:
     metadata:
       labels:
         app: {{ $name }}-archiver
-        {{- include "vaultdb.labels" . | nindent 8 }}
+        {{- include "vaultdb.podLabels" . | nindent 8 }}
       annotations: {vaultdb/settings: {{ include "vaultdb.config" . | sha256sum | quote }}}
     spec:
       {{- include "vaultdb.pod" . | nindent 6 }}

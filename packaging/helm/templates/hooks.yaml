@@ -3,12 +3,26 @@
 {{- $rights := dict "node" (list "members" "metrics") "monitor" (list "metrics") }}
 {{- if include "vaultdb.archive" . }}{{ $_ := set $rights "archiver" (list "archive") }}{{ end }}
 {{- if .Values.podMonitor.enabled }}{{ $_ := set $rights "prometheus" (list "metrics") }}{{ end }}
+{{- $pods := list }}
+{{- $claims := list }}
+{{- range until 12 }}{{/* The schema allows nine voters and three spares. */}}
+{{- $pods = append $pods (print $name "-" .) }}
+{{- $claims = append $claims (print "data-" $name "-" .) }}
+{{- end }}
+{{- $statefulSets := list }}
+{{- range list "nodes" "monitor" }}{{/* In both files, the StatefulSet is the last object. */}}
+{{- $statefulSets = append $statefulSets (include (print $.Template.BasePath "/" . ".yaml") $ | splitList "\n---\n" | last | fromYaml) }}
+{{- end }}
 {{- $release := dict "name" $name "namespace" .Release.Namespace "replicas" .Values.replicas "secure" .Values.secure
   "existing_secret" .Values.existingSecret "token_rights" $rights "timeout_s" .Values.hookTimeoutSeconds
+  "extra_names" .Values.extraNames "cluster_domain" (include "vaultdb.clusterDomain" .) "claims" $claims
+  "labels" (merge (dict "app" $name) (.Values.commonLabels | default dict))
+  "owner" (include "vaultdb.owner" .) "values_digest" (include "vaultdb.valuesDigest" .) "app_version" .Chart.AppVersion
   "client_names" (include "vaultdb.serviceNames" (list . "client") | fromJsonArray)
   "monitor_names" (include "vaultdb.serviceNames" (list . "monitor") | fromJsonArray) }}
 {{- $events := dict "before" "pre-install,pre-upgrade,pre-rollback" "after" "post-install,post-upgrade,post-rollback" }}
-{{- $metadata := dict "name" (print $name "-hook") "labels" (include "vaultdb.labels" . | fromYaml) "annotations" (dict
+{{- $metadata := dict "name" (print $name "-hook") "namespace" .Release.Namespace
+  "labels" (include "vaultdb.labels" . | fromYaml) "annotations" (dict
   "helm.sh/hook" (print $events.before "," $events.after) "helm.sh/hook-weight" "-1"
   "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded") -}}
 apiVersion: v1
@@ -19,7 +33,12 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{ toJson $metadata }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch, delete]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-monitor], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-config], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [get, patch]}
   {{- if .Values.secure }}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}  # Kubernetes cannot restrict this right by name.
   - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-tokens], verbs: [get, patch]}
@@ -40,13 +59,28 @@ kind: ConfigMap
 metadata: {{ toJson $metadata }}
 data:
   production.toml: | {{- include "vaultdb.config" . | nindent 4 }}
-  hooks.py: | {{- .Files.Get "files/hooks.py" | nindent 4 }}
+  statefulsets.json: {{ toJson $statefulSets | quote }}
+  {{- range list "hooks.py" "checks.py" "kube.py" }}
+  {{ . }}: | {{- $.Files.Get (print "files/" .) | nindent 4 }}
+  {{- end }}
+{{- if .Values.networkPolicy.egress }}
+---
+# The first Job runs before the release's own policy exists.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{ toJson $metadata }}
+spec:
+  podSelector: {matchLabels: {app: {{ $name }}-hook}}
+  policyTypes: [Egress]
+  egress: {{- include "vaultdb.egress" . | nindent 4 }}
+{{- end }}
 {{- range $hook, $when := $events }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-{{ $hook }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" $ | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $when }}
@@ -59,7 +93,7 @@ spec:
     metadata:
       labels:
         app: {{ $name }}-hook
-        {{- include "vaultdb.labels" $ | nindent 8 }}
+        {{- include "vaultdb.podLabels" $ | nindent 8 }}
     spec:
       {{- include "vaultdb.pod" $ | nindent 6 }}
       serviceAccountName: {{ $name }}-hook
@@ -69,7 +103,7 @@ spec:
           {{- include "vaultdb.container" $ | nindent 10 }}
           command: [python3, -u, /etc/vaultdb/hooks.py, {{ $hook }}]
           env: [{name: RELEASE, value: {{ toJson $release | quote }}}]
-          resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 512Mi}}
+          resources: {{ include "vaultdb.hookResources" $ }}
           volumeMounts:
             - {name: configuration, mountPath: /etc/vaultdb}
             - {name: keys, mountPath: /etc/vaultdb/keys}

@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-monitor
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   selector: {app: {{ $name }}-monitor}
@@ -13,6 +14,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}-monitor
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   serviceName: {{ $name }}-monitor
@@ -23,7 +25,7 @@ spec:
     metadata:
       labels:
         app: {{ $name }}-monitor
-        {{- include "vaultdb.labels" . | nindent 8 }}
+        {{- include "vaultdb.podLabels" . | nindent 8 }}
       annotations: {vaultdb/settings: {{ include "vaultdb.config" . | sha256sum | quote }}}
     spec:
       {{- include "vaultdb.pod" . | nindent 6 }}

@@ -7,10 +7,16 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   podSelector: {{ toJson $selector }}
+  {{- if .Values.networkPolicy.egress }}
+  policyTypes: [Ingress, Egress]
+  egress: {{- include "vaultdb.egress" . | nindent 4 }}
+  {{- else }}
   policyTypes: [Ingress]
+  {{- end }}
   ingress:
     - ports: [{port: 12000}]
       from: [{podSelector: {matchLabels: {app: {{ $name }}}}}]

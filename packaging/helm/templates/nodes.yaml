@@ -5,6 +5,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-config
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 data:
   production.toml: | {{- include "vaultdb.config" . | nindent 4 }}
@@ -15,6 +16,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   clusterIP: None
@@ -29,6 +31,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-client
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
   annotations: {{ toJson .Values.service.annotations }}
 spec:
@@ -42,6 +45,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -51,19 +55,25 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "vaultdb.labels" . | nindent 4 }}
-  annotations: {vaultdb/secure: {{ quote .Values.secure }}}
+  # The first hook compares these with the new release. The digest also shows Argo CD changes that concern only hooks.
+  annotations:
+    vaultdb/secure: {{ quote .Values.secure }}
+    vaultdb/owner: {{ include "vaultdb.owner" . | quote }}
+    vaultdb/extra-names: {{ toJson .Values.extraNames | quote }}
+    vaultdb/values: {{ include "vaultdb.valuesDigest" . | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ add .Values.replicas .Values.spares }}
   podManagementPolicy: Parallel  # No pod is ready until a majority runs.
   selector: {matchLabels: {app: {{ $name }}}}
-  # Nothing in the template depends on the number of pods, so changing that number restarts none.
+  # Only the limit of `minMachines` depends on the number of pods, so without it, changing that number restarts none.
   template:
     metadata:
       labels:
         app: {{ $name }}
-        {{- include "vaultdb.labels" . | nindent 8 }}
+        {{- include "vaultdb.podLabels" . | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: node
         vaultdb/settings: {{ list (omit $sections "monitor") .Values.domain | toJson | sha256sum | quote }}
@@ -72,17 +82,7 @@ spec:
       {{- include "vaultdb.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ add 15 (div (dig "supervisor" "stop_deadline_ms" 5000 $sections) 1000) }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          minDomains: {{ .Values.minMachines }}
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
-          labelSelector: {matchLabels: {app: {{ $name }}}}
-        - maxSkew: 1
-          topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {matchLabels: {app: {{ $name }}}}
+      {{- include "vaultdb.placement" . | nindent 6 }}
       initContainers:
         {{- if .Values.secure }}
         - name: copy-keys
@@ -94,7 +94,8 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 600
-          resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 32Mi}}
+          {{- $default := fromYaml "{requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 32Mi}}" }}
+          resources: {{ mergeOverwrite $default (.Values.sidecarResources | default dict) | toJson }}
           volumeMounts:
             - {name: configuration, mountPath: /etc/vaultdb}
             - {name: all-keys, mountPath: /etc/vaultdb/all-keys}

@@ -1,7 +1,8 @@
 """Stands in for the kubelet, the container runtime and a provisioner of volumes.
 
-Every image is this checkout with the host's /usr. A container runs its own command as its pod's user, with its own
-mounts, processes and host name. Resource limits and seccomp profiles are not applied.
+An image is this checkout, or the one in NAMESPACE/images/IMAGE, with the host's /usr. A container runs its own command
+as its pod's user, with its own mounts, processes and host name.
+Resource limits and seccomp profiles are not applied.
 """
 
 from __future__ import annotations
@@ -114,7 +115,17 @@ class Kubelet:
                 self.api.request("POST", "/api/v1/persistentvolumes", {"metadata": {"name": uid}, "spec": spec})
         for pod in self.pods.copy().values():
             if pod["spec"].get("nodeName") and self._is_new(pod):
+                self._pin_volumes(pod)
                 threading.Thread(target=Pod(self, pod).run, daemon=True).start()
+
+    def _pin_volumes(self, pod: Object) -> None:
+        """Bind the pod's volumes to its machine, so that the scheduler treats them as local disks from now on."""
+        machine = {"key": "kubernetes.io/hostname", "operator": "In", "values": [pod["spec"]["nodeName"]]}
+        patch = {"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [machine]}]}}}}
+        for volume in pod["spec"]["volumes"]:
+            name = volume.get("persistentVolumeClaim", {}).get("claimName")
+            if (claim := self.claims.get((pod["metadata"]["namespace"], name))) and name.startswith("data-"):
+                self.api.request("PATCH", f"/api/v1/persistentvolumes/{claim['metadata']['uid']}", patch)
 
     def _is_new(self, found: Object) -> bool:
         is_new = found["metadata"]["uid"] not in self._seen
@@ -306,6 +317,8 @@ class Container:
             ["mount", "-t", "proc", "proc", f"{root}/proc"],
             ["mount", "--bind", str(pod.kubelet.network.hosts_file(pod.namespace)), f"{root}/etc/hosts"],
         ]
+        if (source := pod.kubelet.directory / pod.namespace / "images" / spec["image"]).exists():
+            steps.append(["mount", "-o", "bind,ro", str(source), f"{root}/opt/source"])
         for mount in sorted(spec["volumeMounts"], key=lambda one: one["mountPath"]):
             assert "subPath" not in mount
             options = "bind,ro" if mount.get("readOnly") else "bind"

@@ -1,0 +1,132 @@
+"""Refuses upgrades that cannot work, from what Kubernetes knows. Nothing here changes an object or needs a node."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from decimal import Decimal
+from pathlib import Path
+
+from kube import Document, HookFailed, Release, annotation, kubernetes
+
+import vaultdb
+
+STATEFUL_SETS = Path("/etc/vaultdb/statefulsets.json")
+"""The StatefulSets of the nodes and the monitor, as Helm is about to apply them."""
+CLUSTER_NAME = "vaultdb/cluster"
+"""The annotation that the second hook gives to the claims of a founded cluster. It lasts as long as the data does."""
+
+
+def running_config(release: Release) -> Document:
+    found = kubernetes("GET", release.path("configmaps", f"{release.name}-config"))
+    return tomllib.loads(found["data"]["production.toml"]) if found else {}
+
+
+def founded_name(release: Release) -> str:
+    """Return the name of the cluster whose data is on the volumes, or an empty string if none is recorded."""
+    claims = (kubernetes("GET", release.path("persistentvolumeclaims", name)) for name in release.claims)
+    return next(filter(None, (annotation(claim, CLUSTER_NAME) for claim in claims)), "")
+
+
+def is_founded(release: Release, running: Document) -> bool:
+    """Return whether the StatefulSet has ever served. Earlier charts kept no record, so theirs are assumed to have."""
+    is_earlier = not annotation(running, "vaultdb/values")
+    return bool(is_earlier or running.get("status", {}).get("readyReplicas") or founded_name(release))
+
+
+def check_image(release: Release) -> None:
+    image, chart = ([*map(int, one.split(".")[:2])] for one in (vaultdb.__version__, release.app_version))
+    if image < chart:
+        raise HookFailed(
+            f"`image` has VaultDB {vaultdb.__version__}, but this chart needs {release.app_version}. Set a newer image,"
+            " or use the chart of the image's release"
+        )
+
+
+def check_objects(release: Release) -> None:
+    """Raise HookFailed unless the release's StatefulSets can replace the running ones."""
+    _check_name(release)
+    for wanted, size in zip(
+        json.loads(STATEFUL_SETS.read_text()), ("storage.size", "monitor.storageSize"), strict=True
+    ):
+        path = release.path("statefulsets", wanted["metadata"]["name"])
+        if running := kubernetes("GET", path):
+            _check_security(release, running)
+            _check_volumes(running, wanted, size)
+            _check_user(running, wanted)
+            _check_placement(release, wanted)
+            patch = [{"op": "replace", "path": "/spec/template", "value": wanted["spec"]["template"]}]
+            kubernetes("PATCH", f"{path}?dryRun=All&fieldValidation=Strict", patch)
+
+
+def check_cluster_name(release: Release, wanted: str) -> None:
+    current = founded_name(release) or running_config(release).get("cluster", {}).get("name", wanted)
+    if current != wanted:
+        raise HookFailed(
+            f"`config.cluster.name` cannot change from {current} to {wanted}, because a node opens only the data of"
+            " its own cluster"
+        )
+
+
+def _check_name(release: Release) -> None:
+    for one in (kubernetes("GET", release.path("statefulsets")) or {}).get("items", ()):
+        # Chart 0.6.0 did not record the owner.
+        owner = annotation(one, "vaultdb/owner") or f"{annotation(one, 'meta.helm.sh/release-name')}/vaultdb"
+        if owner == release.owner and annotation(one, "vaultdb/secure") and one["metadata"]["name"] != release.name:
+            raise HookFailed(
+                f"`fullnameOverride` cannot change the name from {one['metadata']['name']} to {release.name}, because"
+                " an empty cluster with new volumes would replace this one"
+            )
+
+
+def _check_security(release: Release, running: Document) -> None:
+    if annotation(running, "vaultdb/secure") == json.dumps(not release.secure):
+        raise HookFailed(
+            "`secure` cannot change while the nodes run, because encrypted and unencrypted nodes cannot communicate."
+            " Uninstall the release, which keeps the volumes, and install it again"
+        )
+
+
+def _check_user(running: Document, wanted: Document) -> None:
+    old, new = (one["spec"]["template"]["spec"]["securityContext"] for one in (running, wanted))
+    if old.get("runAsUser") != new.get("runAsUser") and old.get("fsGroup") == new.get("fsGroup"):
+        raise HookFailed(
+            "`podSecurityContext.runAsUser` can change only together with `fsGroup`, because Kubernetes would not give"
+            " the new user access to the data"
+        )
+
+
+def _check_volumes(running: Document, wanted: Document, size_value: str) -> None:
+    old, new = (one["spec"]["volumeClaimTemplates"][0]["spec"] for one in (running, wanted))
+    old_size, new_size = (one["resources"]["requests"]["storage"] for one in (old, new))
+    reason = "because Kubernetes does not let a StatefulSet change its claims; see docs/operating/kubernetes.md#volumes"
+    if _bytes(old_size) != _bytes(new_size):
+        raise HookFailed(f"`{size_value}` cannot change from {old_size} to {new_size}, {reason}")
+    if old.get("storageClassName") != new.get("storageClassName"):
+        raise HookFailed(f"`storage.className` cannot change from {old.get('storageClassName', '')!r}, {reason}")
+
+
+def _bytes(quantity: str) -> int:
+    """Parse a size. The API server rewrites sizes, such as 1.5Gi to 1536Mi, and 1.1Gi to thousandths of a byte."""
+    ((number, prefix, binary),) = re.findall(r"^([\d.e]+)([mkKMGTPE]?)(i?)$", quantity)
+    exponent = -1 if prefix == "m" else ["", *"KMGTPE"].index(prefix.upper())
+    return int(Decimal(number) * Decimal(1024 if binary else 1000) ** exponent)
+
+
+def _check_placement(release: Release, wanted: Document) -> None:
+    """Refuse a limit that the pods exceed already, because a pod with a local volume could then never restart."""
+    for rule in wanted["spec"]["template"]["spec"].get("topologySpreadConstraints", ()):
+        if rule["whenUnsatisfiable"] != "DoNotSchedule":
+            continue
+        machines: dict[str, list[str]] = {}
+        for name in rule["labelSelector"]["matchExpressions"][0]["values"]:
+            if (pod := kubernetes("GET", release.path("pods", name))) and "nodeName" in pod["spec"]:
+                machines.setdefault(pod["spec"]["nodeName"], []).append(name)
+        for machine, names in machines.items():
+            if len(names) > rule["maxSkew"]:
+                raise HookFailed(
+                    f"{', '.join(names)} run on {machine}, but `minMachines` allows only {rule['maxSkew']} of"
+                    f" {release.replicas} voters on one machine. Move a pod, or lower `minMachines`; see"
+                    " docs/operating/kubernetes.md#placement"
+                )
