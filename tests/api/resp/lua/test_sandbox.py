@@ -17,7 +17,7 @@ from tests.api.resp.wire import replies_of
 from vaultdb import limits
 from vaultdb.api.resp.lua.conversion import to_lua
 from vaultdb.api.resp.lua.sandbox import LuaSandbox, ScriptAborted
-from vaultdb.api.resp.replies import OK, LimitExceeded, Reply
+from vaultdb.api.resp.replies import OK, CommandError, LimitExceeded, Reply
 from vaultdb.api.resp.session import REDIS_VERSION
 
 SANDBOX = LuaSandbox(REDIS_VERSION)
@@ -67,15 +67,59 @@ def test_only_plain_values_enter_lua(value: object) -> None:
         to_lua(lua51.LuaRuntime(), value)
 
 
-def test_a_faulty_command_gives_the_script_only_a_message() -> None:
+def test_a_faulty_command_aborts_the_script() -> None:
+    """The command may have made a part of its changes, which must not be committed."""
+
     def call(words: list[bytes]) -> Reply:
         if words == [b"raise"]:
             raise RuntimeError
         return [msgpack.Timestamp(7)]
 
     for command in (b"raise", b"return"):
-        reply = SANDBOX.run(b"return redis.pcall(ARGV[1])", [], [command], call, 2, 1)
-        assert reply.startswith(b"-ERR internal error")
+        with pytest.raises(CommandError, match="ERR internal error"):
+            SANDBOX.run(b"return redis.pcall(ARGV[1])", [], [command], call, 2, 1)
+
+
+CATCHERS = [
+    "pcall(fail)",
+    "xpcall(fail, type)",
+    "local is_first = true xpcall(error, function() if is_first then is_first = false fail() end end)",
+    "coroutine.resume(coroutine.create(fail))",
+    "pcall(coroutine.wrap(fail))",
+    "pcall(string.gsub, 'a', 'a', fail)",
+    "load(fail)",
+    "load(coroutine.wrap(fail))",
+]
+FILL = "local s, t = string.rep('x', 1e4), {} for i = 1, 1e4 do t[i] = %s end"
+LARGE_SOURCE = "local text = 'return {' .. string.rep('function() end,', 1e4) .. '}' collectgarbage()"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *[f"local function fail() {FILL % 's .. i'} end {catcher}" for catcher in CATCHERS],
+        f"load(function() {FILL % 'cjson.encode({s, i})'} end)",
+        f"{LARGE_SOURCE} loadstring(text, 'name')",
+        f"{LARGE_SOURCE} load(function() local piece = text text = nil return piece end)",
+    ],
+)
+def test_a_script_cannot_catch_running_out_of_memory(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SCRIPT_MEMORY_BYTES_MAX", 3 * limits.MIB // 2)
+    with pytest.raises(LimitExceeded, match="memory"):
+        run(LuaSandbox(REDIS_VERSION), script)
+
+
+@pytest.mark.parametrize("catcher", CATCHERS)
+def test_a_script_cannot_catch_the_abort_of_a_command(catcher: str) -> None:
+    def call(words: list[bytes]) -> Reply:
+        calls.append(words)
+        raise ScriptAborted
+
+    calls: list[list[bytes]] = []
+    script = f"local function fail() redis.pcall('first') end {catcher} redis.pcall('second')"
+    with pytest.raises(ScriptAborted):
+        SANDBOX.run(script.encode(), [], [], call, 2, 1)
+    assert calls == [[b"first"]]
 
 
 @pytest.mark.parametrize("access", [b"return value.seconds", b"value.seconds = 1", b"return value.__class__"])

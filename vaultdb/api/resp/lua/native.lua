@@ -5,10 +5,22 @@
 -- function therefore runs in a coroutine of its own. An error must not end that coroutine, so it is caught there, and
 -- a hook raises it again in the calling thread as the C function returns.
 local error, pairs, pcall, setmetatable, type = error, pairs, pcall, setmetatable, type
-local getinfo, sethook, gsub = debug.getinfo, debug.sethook, string.gsub
+local getinfo, sethook, find, gsub = debug.getinfo, debug.sethook, string.find, string.gsub
 local running, status, wrap, yield = coroutine.running, coroutine.status, coroutine.wrap, coroutine.yield
 
-local native = {}
+local NO_MEMORY = "not enough memory"
+local native = {NO_MEMORY = NO_MEMORY, has_run_out = false}
+
+-- A script that has run out of memory fails, even if it catches that error. The results of every function that catches
+-- errors (`pcall`, `coroutine.resume` and `loadstring`) must therefore pass through this one.
+function native.noted(is_ok, ...)
+    if not is_ok and type((...)) == "string" and find((...), NO_MEMORY, -#NO_MEMORY, true) then
+        native.has_run_out = true
+    end
+    return is_ok, ...
+end
+
+function native.pcall(...) return native.noted(pcall(...)) end
 
 local WEAK_KEYS = {__mode = "k"}
 
@@ -43,7 +55,7 @@ local function results_of(is_ok, ...)
         calls_in_progress = calls_in_progress - 1
         return ...
     end
-    local fault = ...
+    local _, fault = native.noted(false, ...)
     if fault == native.ABORT then
         calls_in_progress = calls_in_progress - 1
         hook_callers(raise_forever, "", 1)
@@ -70,7 +82,9 @@ function native.library(members)
     return members
 end
 
-function native.begin_script(thread) threads, pending_error = setmetatable({[thread] = true}, WEAK_KEYS), nil end
+function native.begin_script(thread)
+    threads, pending_error, native.has_run_out = setmetatable({[thread] = true}, WEAK_KEYS), nil, false
+end
 
 -- Each coroutine of a script must call this before it calls a library function.
 function native.register_thread() threads[running()] = true end

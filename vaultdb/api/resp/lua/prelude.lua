@@ -6,9 +6,10 @@ for name, source in pairs(sources) do package.preload[name] = assert(loadstring(
 local arguments, cjson = require("arguments"), require("cjson")
 local native, random = require("native"), require("random")
 
-local error, getinfo, loadstring, pairs, pcall = error, debug.getinfo, loadstring, pairs, pcall
+local noted, pcall = native.noted, native.pcall
+local error, getinfo, loadstring, pairs = error, debug.getinfo, loadstring, pairs
 local collectgarbage, rawget, rawset, setfenv, setmetatable = collectgarbage, rawget, rawset, setfenv, setmetatable
-local tostring, type, byte, find, concat = tostring, type, string.byte, string.find, table.concat
+local tostring, type, byte, concat = tostring, type, string.byte, table.concat
 local create, resume, status, wrap = coroutine.create, coroutine.resume, coroutine.status, coroutine.wrap
 
 local COMPILED_MAX = 500
@@ -28,13 +29,6 @@ local function registering(make)
             return f(...)
         end)
     end)
-end
-
--- A script that has run out of memory fails, even if it catches that error.
-local NO_MEMORY, has_run_out = "not enough memory", false
-local function noted(is_ok, ...)
-    if not is_ok and type((...)) == "string" and find((...), NO_MEMORY, -#NO_MEMORY, true) then has_run_out = true end
-    return is_ok, ...
 end
 
 local function checked_resume(...)
@@ -88,10 +82,10 @@ local functions = {
     next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
     setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type,
     unpack = native.wrap(checked_unpack),
-    pcall = function(...) return with_message(noted(pcall(...))) end,
+    pcall = function(...) return with_message(pcall(...)) end,
     xpcall = function(f, ...)
         if select("#", ...) == 0 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
-        return with_handler(..., noted(pcall(f)))
+        return with_handler(..., pcall(f))
     end,
     collectgarbage = native.wrap(function(...)
         local is_ok, value = pcall(collectgarbage, ...)
@@ -104,7 +98,7 @@ local functions = {
 -- Bytecode is refused, because Lua does not verify it.
 local function compile(text, name)
     if byte(text) == 27 then return nil, "bytecode is not allowed" end
-    return loadstring(text, name)
+    return noted(loadstring(text, name))
 end
 
 local function load_into(globals, text, name)
@@ -216,9 +210,8 @@ local function run(text, keys, values, seed)
     native.begin_script(thread)
     cjson.reset()
     random.seed(seed)
-    has_run_out = false
     local is_ok, value = resume(thread)
-    if has_run_out then return false, NO_MEMORY end
+    if native.has_run_out then return false, native.NO_MEMORY end
     if is_ok and status(thread) == "dead" then return true, value end
     if is_ok then value = "attempt to yield across metamethod/C-call boundary" end
     return false, message_of(value), position_of(thread)

@@ -36,6 +36,7 @@ _SOURCES = {file.stem.encode(): file.read_bytes() for file in Path(__file__).par
 _PRELUDE = _SOURCES.pop(b"prelude")
 _NO_MEMORY = b"not enough memory"
 _MEMORY_ERROR = f"ERR the script exceeded its memory limit ({limits.SCRIPT_MEMORY_BYTES_MAX} bytes)"
+_INTERNAL_ERROR = "ERR internal error; the script changed nothing; see the node's log for details"
 
 
 class ScriptAborted(Exception):
@@ -123,17 +124,17 @@ class LuaSandbox:
     ) -> EncodedReply:
         """Run a script and return the reply, in the client's `protocol`. `seed` determines its random numbers.
 
-        Raises ScriptAborted, or LimitExceeded if the script runs out of memory.
+        Raises ScriptAborted, LimitExceeded if the script runs out of memory, or CommandError after an internal error.
         """
-        self._execute, self._is_permitted, self._script_protocol, self._is_aborted = call, is_permitted, 2, False
-        self._is_out_of_memory = False
+        self._execute, self._is_permitted, self._script_protocol = call, is_permitted, 2
+        self._aborted_by: type[Exception] | None = None
         try:
             self._prepare()
             is_ok, value, *position = self._run(*self._to_lua(text, list(keys), list(arguments), seed))
-            if self._is_out_of_memory:
+            if self._aborted_by is MemoryError:
                 return self._error(_NO_MEMORY)
-            if self._is_aborted:
-                raise ScriptAborted
+            if self._aborted_by is not None:
+                raise ScriptAborted if self._aborted_by is ScriptAborted else CommandError(_INTERNAL_ERROR)
             if is_ok:
                 return EncodedReply(encode(to_reply(value, protocol, self._script_protocol), protocol))
         except lua51.LuaMemoryError:
@@ -153,27 +154,25 @@ class LuaSandbox:
         error, and None if the script must abort. This never raises, because an exception would expose a Python object
         to the script.
         """
-        if self._is_aborted:
+        if self._aborted_by is not None:
             return None
         try:
-            self._store(self._functions[name](*arguments))
-            if self._lua.get_memory_used() > limits.SCRIPT_MEMORY_BYTES_MAX:
-                self._is_aborted = self._is_out_of_memory = True
-                return None
+            try:
+                is_ok, value = True, self._functions[name](*arguments)
+            except CommandError as refusal:
+                is_ok, value = False, str(refusal).encode(errors="replace")
+            self._store(value)
+            if self._lua.get_memory_used() <= limits.SCRIPT_MEMORY_BYTES_MAX:
+                return is_ok
+            self._aborted_by = MemoryError
         except ScriptAborted:
-            self._is_aborted = True
-            return None
-        except MemoryError:  # The command may have been executed in part.
-            self._is_aborted = self._is_out_of_memory = True
-            return None
-        except CommandError as refusal:
-            self._store(str(refusal).encode(errors="replace"))
-            return False
-        except Exception as error:  # noqa: BLE001  a script must not see it
+            self._aborted_by = ScriptAborted
+        except MemoryError:
+            self._aborted_by = MemoryError
+        except Exception as error:  # noqa: BLE001  the command may have been executed in part
+            self._aborted_by = Exception
             logger("scripts").error("script library function failed", function=name.decode(), exc_info=error)
-            self._store(b"ERR internal error; see the node's log for details")
-            return False
-        return True
+        return None
 
     def _store(self, value: object) -> None:
         """Hand a value to server.lua. lupa deadlocks if the memory limit is reached while it converts a value, so the
