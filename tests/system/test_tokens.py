@@ -111,6 +111,7 @@ ROUTES = {
     "DELETE /auth/roles/<name>": Line("tokens", "/auth/roles/made"),
     "GET /auth/self": Line(ANY_TOKEN, "/auth/self"),
     "GET /health/live": Line(PUBLIC, "/health/live"),
+    "GET /health/rejoined": Line(PUBLIC, "/health/rejoined"),
     "GET /health/ready": Line(PUBLIC, "/health/ready"),
 }
 

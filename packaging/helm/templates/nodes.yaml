@@ -136,7 +136,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /health/ready, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /health/rejoined, port: http, scheme: {{ $scheme }}}
             periodSeconds: 3
             timeoutSeconds: 5
           # The node keeps serving until all machines have stopped routing new connections to it.

@@ -141,3 +141,39 @@ def test_the_wait_for_a_body_does_not_make_a_request_slow(is_body_late: bool, mo
         assert (conversation.client.statuses, counters.load.slow.total) == ([200], 0 if is_body_late else 1)
 
     asyncio.run(scenario())
+
+
+class RestartedNode(LoopNode):
+    """Node 0 of three. It has not heard from node 2, which the leader describes as `peer`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.peer: dict[str, Any] = {}
+        self.linked, self.processes = {0, 1}, ["api"]
+
+    async def status(self) -> dict[str, Any]:
+        return {"processes": [{"name": name} for name in self.processes]}
+
+    async def versions(self) -> dict[str, Any]:
+        return {"members": [{"id": one, "newest": {"peers": 1} if one in self.linked else None} for one in range(3)]}
+
+    async def members(self, *, is_stale: bool = False) -> dict[str, Any]:
+        assert not is_stale, "only the leader knows who has caught up"
+        row = {"name": "node", "role": "voter", "connected": True, "caught_up": True}
+        return {"members": [row | {"id": 0}, row | {"id": 1}, row | {"id": 2} | self.peer]}
+
+
+@pytest.mark.parametrize("peer", [{}, {"connected": False}, {"caught_up": False}, {"role": "learner"}], ids=str)
+def test_rejoined_waits_once_for_the_working_voters_and_a_rebuild(peer: dict[str, Any]) -> None:
+    async def main() -> None:
+        node = RestartedNode()
+        handler = handler_of(node)
+        assert [await get(handler, f"/health/{name}") for name in ("ready", "rejoined")] == [200, 503]
+        node.peer, node.linked, node.processes = peer, {0, 1} if peer else {0, 1, 2}, ["rebuild"]
+        assert await get(handler, "/health/rejoined") == 503
+        node.processes = []
+        assert await get(handler, "/health/rejoined") == 200
+        node.peer, node.linked = {}, {0}
+        assert await get(handler, "/health/rejoined") == 200
+
+    asyncio.run(main())

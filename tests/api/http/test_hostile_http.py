@@ -274,11 +274,15 @@ def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer,
             received = rest_of(over)
             assert statuses(received) == [503]
             assert b"200 open connections" in received
+        for request, status in ((first, 200), (first.replace(b"live", b"ready"), 503)):
+            with closing(server.connect()) as over:
+                over.sendall(request + put("k", "Content-Length: 1\r\n", b"v"))
+                assert statuses(rest_of(over)) == [status], "only a liveness probe is answered beyond the limit"
     finally:
         for client in clients:
             client.close()
     assert backends.data == {}
-    wait_until(lambda: server.request("GET", "/health/live").status == 200, "room comes back")
+    wait_until(lambda: server.request("GET", "/").status == 200, "room comes back")
 
 
 @pytest.mark.repeats("seed")

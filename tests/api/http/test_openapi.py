@@ -293,6 +293,7 @@ def _cluster(ask: SchemaCheckedNode) -> None:
     wait_until(lambda: ask("GET /cluster/health")["findings"], "the new member is found to be down")
     for path in ("", "openapi.json", "docs", "status", "metrics", "digest", "health/live", "health/ready"):
         ask(f"GET /{path}")
+    ask("GET /health/rejoined")
     for path in ("members", "members?consistency=stale", "version"):
         ask(f"GET /cluster/{path}")
     ask("DELETE /cluster/members/1")

@@ -114,6 +114,8 @@ class Backend:
 
     def __init__(self, node: Node, authenticator: Authenticator | None = None) -> None:
         self.node = node
+        self.has_rejoined = False
+        """Whether /health/rejoined has succeeded since this process started."""
         self._authenticator = authenticator
         self._limits: dict[str, ConcurrencyLimit] = {}
 

@@ -18,6 +18,7 @@ from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import UsageSpec
 from vaultdb.api.model.results import Fields
 from vaultdb.api.status import metrics
+from vaultdb.api.status.rejoined import check_rejoined
 from vaultdb.config import LogLevel
 from vaultdb.errors import BadRequest, shown
 from vaultdb.health.load import LoadReport
@@ -40,6 +41,19 @@ async def ready() -> replies.Ready:
     """Return 200 if linearizable reads work."""
     with current_backend().limit():
         await current_backend().node.ready()
+    return {"ready": True}
+
+
+@blueprint.get("/health/rejoined")
+@requires(PUBLIC)
+async def rejoined() -> replies.Ready:
+    """Return 200 if the node is ready, and has reached all working voters since it started."""
+    backend = current_backend()
+    with backend.limit():
+        await backend.node.ready()
+        if not backend.has_rejoined:
+            await check_rejoined(backend.node)
+            backend.has_rejoined = True
     return {"ready": True}
 
 

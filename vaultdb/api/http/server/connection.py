@@ -44,6 +44,9 @@ _LARGE_PIECE_BYTES = 16 * limits.KIB
 """The size of the pieces within a body that is already larger than this. A body costs little per byte."""
 REFUSED_CONNECTIONS_MAX = 64
 """The number of connections beyond the limit that still get an error response. Further ones are aborted."""
+_EXCESS_WAIT_MS = 1_000
+"""How long a connection beyond the limit may take to show that it is a liveness probe."""
+_LIVENESS_PROBE = b"GET /health/live "
 _NEVER = 1 << 63
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _REDIS_CLIENT_ERROR = b"-ERR this is the HTTP port; connect to the Redis port, which is 13000 by default\r\n"
@@ -83,6 +86,8 @@ class HttpConnection(asyncio.Protocol):
         self._is_reading = True
         self._is_closing = False
         """Whether the connection accepts no further requests, and closes after its last response."""
+        self._is_excess = False
+        """Whether the connection is beyond the limit, and has not been answered yet."""
         self._discarded_bytes = 0
 
     # Called by the transport.
@@ -103,7 +108,8 @@ class HttpConnection(asyncio.Protocol):
         if over > REFUSED_CONNECTIONS_MAX:
             self.transport.abort()
         elif over > 0:
-            self._refuse(Unavailable(f"this node has reached its limit of {shared.connections_max} open connections"))
+            self._is_excess = self._is_closing = True
+            self.deadline_ns = monotonic_ns() + _EXCESS_WAIT_MS * NS_PER_MS
 
     def connection_lost(self, _: Exception | None) -> None:
         """Drop the pending requests. Writes in flight are still executed, but their responses are discarded."""
@@ -121,7 +127,9 @@ class HttpConnection(asyncio.Protocol):
         self.load.received_bytes += len(data)
         if self._is_closing:
             self._discarded_bytes += len(data)
-            if self._discarded_bytes > LINGER_BYTES_MAX:
+            if self._is_excess:
+                self._answer_excess(data)
+            elif self._discarded_bytes > LINGER_BYTES_MAX:
                 self.transport.abort()
             return
         if self._unparsed:  # TLS may deliver what it has decrypted although reading is paused
@@ -268,7 +276,9 @@ class HttpConnection(asyncio.Protocol):
         return self._writable is not None or self.transport.is_closing()
 
     def on_deadline(self) -> None:
-        if self._is_closing or self.is_stalled:
+        if self._is_excess and not self.is_stalled:
+            self._answer_excess(b"")
+        elif self._is_closing or self.is_stalled:
             self.transport.abort()
         elif self._in_message and self._shared.is_stopping:
             self._refuse(Unavailable("this node is stopping"))
@@ -462,6 +472,18 @@ class HttpConnection(asyncio.Protocol):
                 self._linger()
             else:
                 self._close()
+
+    def _answer_excess(self, data: bytes) -> None:
+        """Refuse a connection beyond the limit, unless its first bytes are a liveness probe. A failed probe would get
+        the node killed, although it serves its other connections.
+        """
+        self._is_excess, shared = False, self._shared
+        if data.startswith(_LIVENESS_PROBE):
+            response = responses.document({"live": True})
+            self.transport.write(shared.head(response.status, response.headers, is_last=True) + response.body)
+            self._linger()
+        else:
+            self._refuse(Unavailable(f"this node has reached its limit of {shared.connections_max} open connections"))
 
     def _refuse(self, error: Rejected) -> None:
         """Reject the request that is arriving, and close the connection. If earlier requests are pending, they may have
