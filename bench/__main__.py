@@ -54,6 +54,7 @@ GROUPS = {
             "perf.collections", "commands on large collections, beside Redis", (*_OTHER_STORES[1:], *_COMPILER)
         ),
         "software": Benchmark("software.speed", "third-party Redis programs, beside Redis", _OTHER_STORES[1:]),
+        "software-queues": Benchmark("software.queue_rates", "four job queues, with two ways of storing large hashes"),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),

@@ -106,6 +106,7 @@ class NodeStatus:
         self.machine = api.machine or MachineInfo.from_json({})
         self.writes_total, self.reads_total, self.local_reads = api.writes_total, api.reads_total, api.local_reads
         self.unsupported_commands = api.redis.unsupported if api.redis else ()
+        self.large_hash = api.redis.large_hash if api.redis else None
         self.refusals_total = api.unserved_total
         self.errors_total = None if (requests := api.requests_total) is None else requests.failed + requests.unknown
 

@@ -359,6 +359,13 @@ class UnsupportedCommand(_Part):
     reason: str = _field("Why the command is unsupported, and what to do instead.", "")
 
 
+class LargeHash(_Part):
+    """A large hash that is stored as JSON, and is rewritten often."""
+
+    key: str | None = _field("Its key in quotes, or null unless the token may read all keys.")
+    size_bytes: Count = _field("Its size.", 0)
+
+
 class RedisStatus(_Part):
     """The Redis port."""
 
@@ -368,6 +375,7 @@ class RedisStatus(_Part):
     commands_total: Count = _field("The number of commands received.", 0)
     unsupported_total: Count = _field("The number of unsupported commands, excluding the probes of libraries.", 0)
     unsupported: tuple[UnsupportedCommand, ...] = _field("The latest unsupported commands, the most recent first.", ())
+    large_hash: LargeHash | None = _field("The largest JSON hash that this node rewrites often, if there is one.")
     requests_total: Outcomes | Absent = None
 
 

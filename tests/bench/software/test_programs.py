@@ -9,7 +9,7 @@ import redis
 
 from bench.harness import tables
 from bench.harness.nodes import StandaloneCluster
-from bench.software import speed
+from bench.software import queue_rates, speed
 from bench.software.applications import Application, difference, missing_requirement
 from bench.software.faults import PROGRAMS
 from tests.processes import PATIENCE_S
@@ -64,3 +64,8 @@ def test_duplicates_and_a_wrong_order_are_reported() -> None:
     assert difference([1, 2], [1, 2]) is None
     assert difference([1, 2], [1, 2, 2]) == "1 extra, such as 2"
     assert difference([1, 2], [2, 1]) == "the order is wrong"
+
+
+def test_the_benchmark_of_queues_prints_its_table() -> None:
+    output = run_harness("software-queues", "--programs", "bullmq")
+    assert tables.find(output)[tables.row(queue_rates.COLUMNS)].startswith("| BullMQ |")

@@ -14,3 +14,13 @@ def test_unsupported_commands_are_reported_for_ten_minutes():
     assert reasons(599_999, 600_000) == ["PFADD from desk (once)"]
     assert reasons(0, reason="count with a set") == ["PFADD from desk (once: count with a set)"]
     assert reasons(*range(7))[0].endswith("(once) and 2 more")
+
+
+def test_a_large_hash_is_named_with_the_remedy():
+    def message(key):
+        status = answer(1, api={"redis": {"large_hash": {"key": key, "size_bytes": 900_000}}})
+        (finding,) = findings_by_code(observed(1, status)).values()
+        return finding.message(0)
+
+    assert all(part in message('"unacked"') for part in ('the hash "unacked"', "900 kB", "api.json_hash_bytes_max"))
+    assert "rewrites a large hash" in message(None)

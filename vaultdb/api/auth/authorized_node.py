@@ -20,6 +20,7 @@ from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, Rat
 from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
 from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.load.large_hashes import without_key
 from vaultdb.api.model import admin_replies, idempotency
 from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
@@ -307,7 +308,8 @@ class AuthorizedNode(AwaitableKeys):
 
     async def status(self) -> Fields:
         self._rights.check(METRICS)
-        return await self._node.status()
+        status = await self._node.status()
+        return status if self._rights.reads_all else without_key(status)
 
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
         self._rights.check(METRICS)

@@ -10,6 +10,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.load.hot_keys import KeySampler
+from vaultdb.api.load.large_hashes import LargeHashes
 from vaultdb.api.load.slow_log import SlowLog, SlowRequest
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
@@ -24,6 +25,7 @@ class NodeLoad:
         self.clients = ClientTable()
         self.read_keys = KeySampler()
         self.written_keys = KeySampler()
+        self.large_hashes = LargeHashes()
         self.slow = SlowLog(slow_ms)
         self.token_limits: Callable[[], list[_Row]] = list
         """Returns the limits of the tokens that have any."""

@@ -124,5 +124,6 @@ class RedisServer:
             "commands_total": self._connections.commands_total,
             "unsupported_total": self._connections.unsupported.total,
             "unsupported": self._connections.unsupported.status(),
+            "large_hash": self._connections.counters.load.large_hashes.status(),
             "requests_total": {name: getattr(self._connections.counters.redis, name) for name in OUTCOMES},
         }

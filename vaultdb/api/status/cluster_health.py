@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from vaultdb.api.load.large_hashes import without_key
 from vaultdb.api.model.results import Fields
 from vaultdb.config import NodeConfig
 from vaultdb.health.evaluation import evaluate
@@ -24,7 +25,7 @@ async def check_cluster(node: NodeConfig, own_status: Fields, token: str) -> Fie
     more than it could fetch itself. If tokens are required and the client has none, because it used a certificate, only
     this node is checked.
     """
-    status = parse_status(own_status)
+    status = parse_status(without_key(own_status) if node.config.security.tokens else own_status)
     members = node.config.nodes if status.membership is None else [one.address for one in status.membership.members]
     trust = trust_of(node.config.security)
 

@@ -8,6 +8,7 @@ from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.observations import ClusterObservation, NodeObservation
 
 UNSUPPORTED_COMMANDS = "unsupported_commands"
+LARGE_HASH = "large_hash"
 _RECENT_MS = 600_000
 _SHOWN_MAX = 5
 
@@ -36,4 +37,18 @@ def unsupported_commands(_: ClusterObservation, node: NodeObservation) -> Iterat
         )
 
 
-RULES = (unsupported_commands,)
+def large_hash(_: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    if node.status is not None and (found := node.status.large_hash) is not None:
+        yield Finding(
+            code=LARGE_HASH,
+            severity=Severity.WARNING,
+            what=f"{node.name} often rewrites {f'the hash {found.key}' if found.key else 'a large hash'}",
+            why=f"it is stored as JSON, so each change writes all of its {found.size_bytes // 1_000:,} kB",
+            effect="writes are slow; if only Redis hash commands read your hashes, set `api.json_hash_bytes_max` to"
+            " 8192 on all nodes, and restart them one at a time",
+            node=node.name,
+            has_duration=False,
+        )
+
+
+RULES = (unsupported_commands, large_hash)
