@@ -21,6 +21,10 @@ ELSEWHERE = {
         ("import java.", "package main", "import { randomUUID }"),
         ("documentation/test_languages.py", "test_the_program_fails_over_and_increments_once"),
     ),
+    **dict.fromkeys(
+        ("./bin/vaultdb -id ", """curl -XPOST localhost:11000/key -d '{"price": "100.50"}'\ncurl -XGET """),
+        ("documentation/test_demonstration.py", "test_three_nodes_are_started_by_hand"),
+    ),
     "docker compose -f ": ("packaging/test_container.py", "test_the_services_match_the_configured_nodes"),
     **dict.fromkeys(
         ("helm install ", "helm upgrade ", "kubectl delete pvc "),

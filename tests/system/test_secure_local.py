@@ -71,7 +71,7 @@ def test_a_node_joins_with_keys_of_its_own(own_cluster: EncryptedCluster) -> Non
     cluster = own_cluster
     join = cluster.command("node", "--join", f"https://127.0.0.1:{cluster.base_port}", "--name", "node3")
     refused = subprocess.run(join, capture_output=True, text=True, timeout=90)
-    assert "to create new keys, use `vaultdb config keys node3`" in refused.stderr
+    assert "launcher.py config keys node3 --config " in refused.stderr
     assert len(json.loads(cluster.launch("members", "--json").stdout)["members"]) == 3
     cluster.launch("config", "keys", "node3", "--host", "127.0.0.1")
     joined = subprocess.Popen(join, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

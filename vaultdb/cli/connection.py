@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import click
 
 from vaultdb import __version__
+from vaultdb.cli.console import advise
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH_TEXT
@@ -201,5 +202,5 @@ def given_connection(context: click.Context) -> tuple[ClusterOptions, str | None
 
 def exit_with_error(message: str, status: int) -> NoReturn:
     """Print an error message to standard error, and exit with `status`."""
-    click.echo(f"Error: {message}", err=True)
+    advise(f"Error: {message}", err=True)
     sys.exit(status)

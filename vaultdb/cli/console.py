@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 from vaultdb.errors import ConfigInvalid, VaultError
+from vaultdb.runtime.command_line import spell
 
 EXIT_USAGE = 2
 """The exit status for an invalid configuration. click uses the same for invalid options and arguments."""
@@ -25,8 +26,13 @@ _PASSWORD = re.compile(r"(://[^\s:/@]*:)\S+@")
 _NEGATIVE = re.compile(r"-([\d.,]*\d(e[-+]?\d+)?|inf|infinity|nan)", re.IGNORECASE)
 
 
+def advise(message: str, *, err: bool = False) -> None:
+    """Print a message that may suggest a `vaultdb` command, which is spelled as this user has to type it."""
+    click.echo(spell(message), err=err)
+
+
 def warn(message: str) -> None:
-    click.echo(f"Warning: {message}", err=True)
+    advise(f"Warning: {message}", err=True)
 
 
 def exit_immediately(_number: int, _frame: FrameType | None) -> None:
@@ -87,15 +93,16 @@ def report_errors() -> Iterator[None]:
             yield
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
-    except click.UsageError as error:  # It may quote any argument.
-        if _PASSWORD.search(message := error.format_message()):
+    except click.ClickException as error:  # It may quote any argument.
+        error.message = spell(error.message)
+        if isinstance(error, click.UsageError) and _PASSWORD.search(message := error.format_message()):
             raise click.UsageError(_without_passwords(message), error.ctx) from None
         raise
     except ConfigInvalid as error:
-        click.echo(f"Error: {_without_passwords(str(error))}", err=True)
+        advise(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(EXIT_USAGE)
     except VaultError as error:
-        click.echo(f"Error: {_without_passwords(str(error))}", err=True)
+        advise(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(1)
     except BrokenPipeError:  # the reader of standard output is gone
         raise
@@ -155,4 +162,4 @@ class DataCommand(click.Command):
 def echo_if_possible(message: str) -> None:
     """Print a message and ignore I/O errors, so that a full disk or a closed pipe does not stop the launcher."""
     with contextlib.suppress(OSError):
-        click.echo(message)
+        advise(message)

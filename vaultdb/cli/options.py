@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from vaultdb.cli.console import exit_immediately, sigint_handler
+from vaultdb.cli.console import exit_immediately, sigint_handler, warn
 from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.errors import Unavailable
 from vaultdb.runtime import command_line
@@ -102,9 +102,15 @@ class ClusterOptions:
 
     def cluster(self) -> RunningCluster:
         """Return the cluster as it is recorded in this machine's data directory."""
-        from vaultdb.cluster import record
+        from vaultdb.cluster import processes, record
 
-        return record.find(self.load()[0])
+        path = self.file() or click.get_current_context().obj.default_config
+        data_dir = self.data_dir and os.path.realpath(self.data_dir)
+        if recorded := None if os.path.exists(path) else record.config_started_with(path, data_dir):
+            warn(f"{path} is missing; using the addresses and keys of the cluster that was started with it.")
+        config = recorded or self.load()[0]
+        processes.wait_for_status_files(config)
+        return record.find(config)
 
     def local_cluster(self) -> RunningCluster:
         """Return the cluster as it is recorded in this machine's data directory, including the nodes that joined on
@@ -134,9 +140,9 @@ class ClusterOptions:
         given = (("--config", self.config_path), ("--data", self.data_dir), *(("--set", one) for one in self.overrides))
         return tuple(word for name, value in given if value for word in (name, value))
 
-    def command_line(self, command: str) -> str:
+    def command_line(self, *command: str) -> str:
         """Return a shell command line that runs `command` with the same cluster options."""
-        return f"{program()} {shlex.join([command, *self._arguments])}"
+        return f"{program()} {shlex.join([*command, *self._arguments])}"
 
     def observer(self, config: Config) -> Observer:
         """Return how this program was run (its name, cluster options and token file). The health checks use that to

@@ -8,13 +8,15 @@ from typing import Any
 
 import click
 
+from vaultdb.runtime.command_line import expand_home
+
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+]*://")
 _REMOTE = re.compile(r"[^/]+:/")
 """Matches a URL, and host:/path as scp and rsync write it. As a path, it would create a directory with a colon."""
 
 
 class LocalPath(click.Path):
-    """A path that is refused if it looks like a URL."""
+    """A path in which `~` is expanded, and that is refused if it looks like a URL."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if isinstance(value, str) and _REMOTE.match(value):
@@ -26,7 +28,7 @@ class LocalPath(click.Path):
                 param,
                 ctx,
             )
-        return super().convert(value, param, ctx)
+        return super().convert(expand_home(value) if isinstance(value, str) else value, param, ctx)
 
 
 class ArchiveLocation(LocalPath):

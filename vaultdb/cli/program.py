@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from itertools import pairwise
 from pathlib import Path
 
 import click
@@ -116,6 +117,15 @@ class LazyGroup(ErrorReportingGroup):
         commands: tuple[click.Command, ...] = import_module(f"vaultdb.cli.{_MODULES[cmd_name]}").COMMANDS
         return next(command for command in commands if command.name == cmd_name)
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Supply the command if the arguments begin with an option: `node` with `-id`, and otherwise `start`."""
+        if args and args[0].startswith("-") and args[0] not in (*ctx.help_option_names, "--version", "--"):
+            words = [word for before, word in pairwise(args) if before not in ("-id", "--id", "--data", "--config")]
+            if (command := next(filter(_MODULES.__contains__, words), None)) and not ctx.resilient_parsing:
+                ctx.fail(f"Put options after the command, as in `{ctx.command_path} {command} {args[0]} ...`.")
+            args = ["node" if {"-id", "--id"} & {word.partition("=")[0] for word in args} else "start", *args]
+        return super().parse_args(ctx, args)
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -155,7 +165,10 @@ def _show_version(context: click.Context, _: click.Parameter, is_requested: bool
 )  # fmt: skip
 @click.pass_context
 def cli(context: click.Context) -> None:
-    """VaultDB, a distributed, strongly consistent key-value store. Without a command, this starts a local cluster."""
+    """VaultDB, a distributed, strongly consistent key-value store. Without a command, this starts a local cluster.
+
+    `-id NAME DIRECTORY` runs a single node, and is short for `node --id NAME DIRECTORY`.
+    """
     raise_open_files_limit()
     if context.invoked_subcommand is None:
         _check_system("start")

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from vaultdb import limits
-from vaultdb.cluster import systemd_units
+from vaultdb.cluster import record, systemd_units
 from vaultdb.config import Config
 from vaultdb.errors import IoFailed
 from vaultdb.runtime import clock
@@ -29,10 +29,15 @@ def paths(config: Config) -> dict[str, Path]:
 
 
 def other_destinations(config: Config, log_paths: dict[str, Path]) -> list[str]:
-    """Return a message for each node in `log_paths` that runs here but logs to the journal or to standard error."""
+    """Return a message for each node in `log_paths` that runs here but does not log to that file."""
     running = systemd_units.of_running(config)
+    launched = record.launched_node_names(config)
     return [
-        f"{name} logs to the journal: {unit.journalctl}" if unit else f"{name} logs to standard error, not to {path}"
+        f"{name} logs to the journal: {unit.journalctl}"
+        if unit
+        else f"{path} was moved or deleted; `vaultdb restart {name}` begins a new one"
+        if name in launched
+        else f"{name} logs to standard error, not to {path}"
         for name, path in log_paths.items()
         if name in running and ((unit := running[name]) or not path.exists())
     ]

@@ -108,6 +108,12 @@ def check_ports_of(nodes: Iterable[NodeConfig]) -> None:
     _check_free([port for node in nodes for port in _ports_of(node)])
 
 
+def redis_port_faults(config: Config) -> dict[str, str]:
+    """Return, by node name, why each unusable Redis port cannot be bound. Call this before the nodes start."""
+    ports = [_Port(config.node(one.id).listen_host, one.native_port, one.name) for one in config.nodes]
+    return {port.use: f"{hosts.with_port(*port[:2])}: {fault}" for port in ports if (fault := _bind_error(port))}
+
+
 class _Port(NamedTuple):
     host: str
     number: int

@@ -8,15 +8,35 @@ import contextlib
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import psutil
 
 from vaultdb.cluster import record, view
 from vaultdb.config import NAME_PATTERN, Config, NodeConfig
 from vaultdb.runtime import clock
+from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
 
 _POLL_MS = 50
+_RENEWAL_MS = 3_000
+
+
+def wait_for_status_files(config: Config) -> None:
+    """Give a running launcher or supervisor a moment to write its status file, which may just have been deleted."""
+
+    def is_held(lock: Path, title: str) -> bool:
+        owner = ProcessIdentity.parse(status.read(lock))
+        with contextlib.suppress(psutil.Error):
+            return bool(owner and owner.is_alive() and title in " ".join(psutil.Process(owner.pid).cmdline()))
+        return False
+
+    nodes, deadline_ns = nodes_with_data(config), clock.deadline_after_ms(_RENEWAL_MS)
+    while clock.ms_until(deadline_ns) > 0 and (
+        (not record.find(config).launcher and is_held(record.lock_path(config), "vaultdb launcher"))
+        or any(not view.read_node_files(one).supervisor and is_held(one.lock_path, " supervisor") for one in nodes)
+    ):
+        clock.sleep_ms(_POLL_MS)
 
 
 def of_cluster(cluster: record.RunningCluster) -> list[ProcessIdentity]:

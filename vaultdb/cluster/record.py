@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from vaultdb.config import Config, NodeAddress
+from vaultdb.config import ClusterSettings, Config, NodeAddress, SecuritySettings, runtime_root
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
 
@@ -60,6 +60,8 @@ def write(config: Config, config_path: Path, identity: ProcessIdentity, started_
             "nodes": [dataclasses.asdict(address) for address in config.nodes],
             "monitor": {name: getattr(config.monitor, name) for name in _MONITOR_FIELDS},
             "data": str(config.data_path),
+            "name": config.cluster.name,
+            "security": dataclasses.asdict(config.security),
         },
     )
 
@@ -97,20 +99,35 @@ def launched_node_names(config: Config) -> set[str]:
     return {address.name for address in cluster.config.nodes} if cluster.launcher else set()
 
 
-def data_dirs_started_with(config: Config, path: Path) -> list[str]:
+def config_started_with(path: Path, data_dir: str | None) -> Config | None:
+    """Return the settings that commands need for the running cluster that was started with the missing file `path`."""
+    found = [one for one in _started_with(path) if "security" in one and data_dir in (None, one["data"])]
+    if len(found) != 1:
+        return None
+    (one,) = found
+    nodes = tuple(NodeAddress(**node) for node in one["nodes"])
+    security = SecuritySettings(**one["security"] | {"audit_writes": ()})
+    return Config(nodes, one["data"], ClusterSettings(name=one["name"]), security=security)
+
+
+def data_dirs_started_with(path: Path) -> list[str]:
     """Return the data directories of this user's running launchers that were started with the file `path`."""
-    return [one["data"] for one in _running(config) if os.path.realpath(one["config"]) == os.path.realpath(path)]
+    return [one["data"] for one in _started_with(path)]
+
+
+def _started_with(path: Path) -> list[dict[str, Any]]:
+    return [one for one in _running() if os.path.realpath(one["config"]) == os.path.realpath(path)]
 
 
 def data_dirs_on_ports_of(config: Config) -> list[str]:
     """Return the data directories of this user's running launchers that use an HTTP address of `config`."""
     wanted = {(address.host, address.http_port) for address in config.nodes}
-    return [one["data"] for one in _running(config) if wanted & {(n["host"], n["http_port"]) for n in one["nodes"]}]
+    return [one["data"] for one in _running() if wanted & {(n["host"], n["http_port"]) for n in one["nodes"]}]
 
 
-def _running(config: Config) -> list[dict[str, Any]]:
+def _running() -> list[dict[str, Any]]:
     """Return the records of this user's running launchers, except those of releases that omit the data directory."""
-    records = (status.read(found) or {} for found in sorted(config.runtime_dir.parent.glob(f"*/{_NAME}")))
+    records = (status.read(found) or {} for found in sorted(runtime_root().glob(f"*/{_NAME}")))
     return [
         found
         for found in records

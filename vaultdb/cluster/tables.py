@@ -4,7 +4,7 @@ markup.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from rich.table import Table
@@ -23,12 +23,12 @@ _LIMIT_UNITS = {"reads": "reads/s", "writes": "writes/s", "written_bytes": "writ
 _MEMBER_STYLES = {"voter": "green", "learner": "cyan", "spare": "cyan"}
 
 
-def endpoints(config: Config) -> Table:
+def endpoints(config: Config, without_redis: Collection[str] = ()) -> Table:
     table = Table(title=f"VaultDB cluster {config.cluster.name!r}", title_justify="left")
     for heading in ("node", "http", "peers", "redis"):
         table.add_column(heading)
     for node in config.nodes:
-        native = hosts.with_port(node.host, node.native_port)
+        native = "unavailable" if node.name in without_redis else hosts.with_port(node.host, node.native_port)
         table.add_row(node.name, Text(config.url_of(node)), Text(node.peer_address), Text(native))
     table.add_row("monitor", Text(config.monitor_url), "", "")
     return table

@@ -17,7 +17,7 @@ nodes.
 """
 
 from vaultdb.config.alerts import PAGERDUTY_URL, HeartbeatSettings, MailSettings, WebhookSettings
-from vaultdb.config.configuration import Config, NodeConfig
+from vaultdb.config.configuration import Config, NodeConfig, runtime_root
 from vaultdb.config.fields import NAME_PATTERN, STRICT, Host, LogLevel, MemberId, Name, Port
 from vaultdb.config.loading import ENVIRONMENT_PREFIX, load, node_address, with_nodes
 from vaultdb.config.sections import (
@@ -68,5 +68,6 @@ __all__ = [
     "WebhookSettings",
     "load",
     "node_address",
+    "runtime_root",
     "with_nodes",
 ]

@@ -34,6 +34,11 @@ from vaultdb.errors import ConfigInvalid
 from vaultdb.net import hosts
 
 
+def runtime_root() -> Path:
+    """Return the parent of this user's runtime directories."""
+    return Path(tempfile.gettempdir()) / f"vaultdb-{os.getuid()}"
+
+
 def _members_are_consistent(nodes: tuple[NodeAddress, ...]) -> tuple[NodeAddress, ...]:
     if not nodes:
         raise ValueError("no nodes are configured; at least one [[node]] table is needed")
@@ -139,7 +144,7 @@ class Config:
         directory.
         """
         digest = hashlib.blake2b(str(self.data_path).encode(), digest_size=6).hexdigest()
-        return Path(tempfile.gettempdir()) / f"vaultdb-{os.getuid()}" / digest
+        return runtime_root() / digest
 
 
 class NodeConfig:
@@ -152,6 +157,8 @@ class NodeConfig:
         self.config = config
         self.me = address
         self._joins = joins
+        self.may_found = True
+        """Whether the node may found a cluster. A launcher clears this once it has seen the node with a log."""
         self.id = address.id
         self.name = address.name
         self.peers = tuple(other for other in config.nodes if other.id != address.id)

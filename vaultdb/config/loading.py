@@ -131,9 +131,8 @@ def _read(path: Path) -> dict[str, Any]:
             str(path), [f"the file is not valid TOML: {error}{_typo_hint(text, str(error))}"]
         ) from error
     directory = _directory_of(path)
-    data_dir = tree.setdefault("data_dir", "data")
-    if isinstance(data_dir, str):
-        tree["data_dir"] = str(directory / data_dir)
+    if tree.setdefault("data_dir", "data") == "":
+        tree["data_dir"] = "."
     _resolve_paths(tree, directory, path.absolute().parent)
     return tree
 
@@ -159,13 +158,24 @@ def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path)
         # The archiver expands ~ and variables itself, because nodes may lack them.
         is_archive_path = name == "archive" and "://" not in str(value) and not str(value).startswith(("~", "$"))
         if (name.endswith(("_file", "_dir")) or is_archive_path) and isinstance(value, str) and value:
-            if value.startswith("~/") and not _exists(directory, value):
-                value = os.path.expanduser(value)
+            value = _expanded(name, value, directory)
             is_by_link = name.endswith("_file") and _exists(link_directory, value) and not _exists(directory, value)
             table[name] = str((link_directory if is_by_link else directory) / value)
         for inner in value if isinstance(value, list) else [value]:
             if isinstance(inner, dict):
                 _resolve_paths(inner, directory, link_directory)
+
+
+def _expanded(name: str, path: str, directory: Path) -> str:
+    """Expand a leading `~` or variable in the setting `name`, unless the path exists in `directory` as it is written.
+    Raises ConfigInvalid for a data directory that cannot be expanded.
+    """
+    if not path.startswith(("~", "$")) or "\0" in path or _exists(directory, path):
+        return path
+    expanded = os.path.expanduser(os.path.expandvars(path))
+    if name == "data_dir" and expanded.startswith(("~", "$")):
+        raise ConfigInvalid(name, [f"{path!r} begins with an unknown user or variable; write the full path"])
+    return expanded
 
 
 def _exists(directory: Path, name: str) -> bool:
@@ -264,6 +274,8 @@ def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> 
     parsed = _value_of(value)
     if _takes_string(names) and not isinstance(parsed, str):  # a directory may be called 2024
         parsed = value
+    if names[-1].endswith(("_file", "_dir")) and isinstance(parsed, str):
+        parsed = _expanded(names[-1], parsed, Path())
     for name in names[:-1]:
         tree = tree.setdefault(name, {})
         if not isinstance(tree, dict):

@@ -40,11 +40,11 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
 from vaultdb.runtime.contention import CpuContention
-from vaultdb.runtime.disks import free_bytes
+from vaultdb.runtime.disks import free_bytes, inode_of
 from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
-from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.runtime.supervisor_link import SupervisorLink, check_in_place
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.lease import SharedLease
@@ -59,8 +59,14 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     if not found:
         return ExitCode.CLEAN
     node = node.listening_at(found[0])
+    if supervision.log_inode:  # This is a restart, which must not begin another log.
+        check_in_place(node.log_dir, supervision.log_inode if holds_log(node.log_dir) else 0)
     log = open_log(node, supervision)
-    return ExitCode.CLEAN if log is None else ConsensusProcess(node, supervision, log).run()
+    if log is None:
+        return ExitCode.CLEAN
+    supervision.publish_log_inode(inode_of(node.log_dir))
+    supervision.check_files = log.check_files
+    return ConsensusProcess(node, supervision, log).run()
 
 
 def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | None:
@@ -70,7 +76,7 @@ def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | N
     """
     if DataDisk(node.data_dir).free_bytes() < node.config.disk.reserve_bytes:
         free_disk_space(node.received_dir, node.checkpoints_dir)
-    is_alone = not node.peers
+    is_alone = not node.peers and node.may_found
     first = first_membership(node) if is_alone or holds_log(node.log_dir) else NOBODY_YET
 
     def opened() -> WriteAheadLog:

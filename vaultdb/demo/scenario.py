@@ -35,7 +35,7 @@ WRITERS = 2
 PAUSE_MS = 100
 """The polling interval while the demo waits for the cluster."""
 GIVE_UP_MS = 30_000
-CATCH_UP_MS = 60_000
+CATCH_UP_MS = 120_000
 
 
 class TimedWrite(NamedTuple):

@@ -78,7 +78,8 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
     """
     if end.cluster != config.cluster.name:
         raise WrongIdentity(f"{source} belongs to the cluster {end.cluster!r}, not to {config.cluster.name!r}")
-    chosen = [address for address in config.nodes if (address.id == end.node if name is None else address.name == name)]
+    chosen = [one for one in config.nodes if one.name == name]
+    chosen = chosen or [one for one in config.nodes if str(one.id) == (name or str(end.node))]
     if not chosen:
         names = ", ".join(address.name for address in config.nodes)
         raise WrongIdentity(

@@ -32,7 +32,7 @@ def compare(config: Config, source: Path, mine: LogEnd, copies: Sequence[Path], 
     """Check that it is safe to recover from the data directory `source`, whose log ends at `mine`. Return a report on
     the other nodes, or raise Unavailable.
 
-    `copies` are more data directories to compare, and `ignored` are the names of nodes that must not be contacted.
+    `copies` are more data directories to compare, and `ignored` are the nodes that must not be contacted.
     """
     here, faults = _stopped_survivors(config, source)
     given = [Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in copies]
@@ -67,7 +67,9 @@ def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> It
     """
     addresses = {address.id: address for address in (*mine.members, *config.nodes)}
     done: set[int] = set()
-    while pending := [one for one in addresses.values() if one.id not in done and one.name not in ignored]:
+    while pending := [
+        one for one in addresses.values() if one.id not in done and {one.name, str(one.id)}.isdisjoint(ignored)
+    ]:
         done.update(one.id for one in pending)
         for probed in view.probe_in_parallel([NodeConfig(config, one) for one in pending]):
             if probed.membership and probed.cluster_id == mine.cluster_id:
@@ -75,7 +77,7 @@ def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> It
             if not _is_unrelated(probed, mine):
                 yield probed
     names = [address.name for address in addresses.values()]
-    if unknown := [name for name in ignored if name not in names]:
+    if unknown := [name for name in ignored if name not in (*names, *map(str, addresses))]:
         raise Unavailable(f"unknown node {unknown[0]!r} in --ignore; the nodes are {', '.join(names)}")
 
 

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 LOCAL_CONFIG = Path("config/local.toml")
 """The configuration that commands look for in the working directory. launcher.py looks next to itself instead."""
 _OPTIONS = ("--config", "--data", "--set")
 _SYSTEM_PATH = ("/usr/local/bin", "/usr/bin", "/bin")
+_ADVICE = re.compile(r"(?<=`)vaultdb ([^`]+)|(?<=[:|] )vaultdb (?=[a-z])")
+_NEEDS_CLUSTER = re.compile(r"(start|stop|status|logs|restart|rebuild|add|members|cluster|archive|token|config keys)\b")
 
 
 def program() -> str:
@@ -34,18 +38,41 @@ def absolute_program() -> tuple[str, ...]:
     return (path.name if str(path.parent) in _SYSTEM_PATH else _printable(str(path)),)
 
 
-def options() -> tuple[str, ...]:
-    """Return the options with which other commands find the same cluster, from any directory and any shell."""
-    found: list[str] = []
+def spell(message: str) -> str:
+    """Rewrite the `vaultdb` commands that a message suggests, so that they work in the shell that ran this program.
+
+    That shell may have no `vaultdb` on its PATH, and may need options to find the cluster.
+    """
+
+    def rewritten(advice: re.Match[str]) -> str:
+        command = advice[1] or ""
+        if _NEEDS_CLUSTER.match(command):
+            command += "".join(f" {shlex.join(option)}" for option in _given_options() if option[0] not in command)
+        return _printable(f"{program()} {command}")
+
+    return _ADVICE.sub(rewritten, message) if Path(sys.argv[0]).name in ("launcher.py", "vaultdb") else message
+
+
+def expand_home(path: str) -> str:
+    """Expand `~`, which a shell does not do in quotes or in `--data=~/x`, unless the path exists as it is written."""
+    return path if os.path.lexists(path) else os.path.expanduser(path)
+
+
+def _given_options() -> Iterator[tuple[str, str]]:
     words = iter(sys.argv[1:])
     for word in words:
         name, equals, value = word.partition("=")
         if name in _OPTIONS:
             value = value if equals else next(words, "")
-            found += [name, value if name == "--set" else os.path.abspath(value)]
+            yield name, value if name == "--set" else os.path.abspath(expand_home(value))
+
+
+def options() -> tuple[str, ...]:
+    """Return the options with which other commands find the same cluster, from any directory and any shell."""
+    found = [word for option in _given_options() for word in option]
     if "--config" not in found and not sys.argv[0].endswith("launcher.py") and os.path.lexists(LOCAL_CONFIG):
         found += ["--config", os.path.abspath(LOCAL_CONFIG)]
-    if "--data" not in found and os.path.isabs(data_dir := os.environ.get("VAULTDB_DATA_DIR", "")):
+    if "--data" not in found and os.path.isabs(data_dir := expand_home(os.environ.get("VAULTDB_DATA_DIR", ""))):
         found += ["--data", data_dir]
     return tuple(map(_printable, found))
 

@@ -68,6 +68,14 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
         written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
 
+def inode_of(path: Path) -> int:
+    """Return the inode number of `path`, or 0 if it is missing. No other file gets the number while it is open."""
+    try:
+        return path.stat().st_ino
+    except (FileNotFoundError, NotADirectoryError):
+        return 0
+
+
 FileStamps = tuple[tuple[int, int, int] | None, ...]
 
 

@@ -7,19 +7,23 @@ before that signal is set up, and systems that lack it.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import mmap
 import os
 import signal
 import sys
+from collections.abc import Callable
+from pathlib import Path
 from types import FrameType
 from typing import get_args
 
 from vaultdb import limits
 from vaultdb.config import LogLevel
-from vaultdb.errors import ExitCode
+from vaultdb.errors import CorruptData, ExitCode
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.disks import inode_of
 from vaultdb.versions import FIRST
 
 HEARTBEAT_INTERVAL_MS = 250
@@ -43,6 +47,8 @@ _LOG_LEVELS plus 1, or 0 if no level is set.
 _COMMANDS_AT = 80
 """The offset in shared memory of the command format version in use (versions.py), which the storage process writes.
 """
+_LOG_INODE = slice(88, 96)
+"""The place in shared memory of the inode number of the log's directory, which the consensus process writes."""
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
@@ -63,6 +69,13 @@ def apply_log_level(shared: mmap.mmap) -> None:
     """Switch to the log level that is set in shared memory, if there is one."""
     if level_number := shared[_LOG_LEVEL_AT]:
         logs.set_level(_LOG_LEVELS[level_number - 1])
+
+
+def check_in_place(path: Path, inode: int) -> None:
+    """Raise CorruptData unless `path` exists and has the given inode number."""
+    with contextlib.suppress(OSError):  # A failing disk is reported by whatever uses it.
+        if not inode or inode_of(path) != inode:
+            raise CorruptData(f"{path} was moved, deleted or replaced while it was in use")
 
 
 class SupervisorLink:
@@ -88,6 +101,8 @@ class SupervisorLink:
         self._fd = heartbeat_fd
         self._parent_pid = parent_pid
         self._next_heartbeat_ns = 0
+        self.check_files: Callable[[], None] = lambda: None
+        """Called with each heartbeat. It ends the process if the files that it has open are gone."""
         self.stopping = False
         """True once SIGTERM has arrived. The process should then finish its current work and return from `run`."""
 
@@ -112,6 +127,15 @@ class SupervisorLink:
         """
         return max(FIRST.commands, 0 if self.shared is None else self.shared[_COMMANDS_AT])
 
+    @property
+    def log_inode(self) -> int:
+        """The inode number of the log directory that the node has been running on, or 0 if it has had no log yet."""
+        return int.from_bytes(self.shared[_LOG_INODE]) if self.shared else 0
+
+    def publish_log_inode(self, inode: int) -> None:
+        if self.shared is not None:
+            self.shared[_LOG_INODE] = inode.to_bytes(8)
+
     def install_signal_handlers(self) -> None:
         """Stop on SIGTERM, ignore the terminal's signals (the supervisor handles them), and die with the supervisor."""
         signal.signal(signal.SIGTERM, self._on_stop)
@@ -129,6 +153,7 @@ class SupervisorLink:
             return
         self._next_heartbeat_ns = now_ns + HEARTBEAT_INTERVAL_MS * NS_PER_MS
         self._exit_if_orphaned()
+        self.check_files()
         if self.shared is not None:
             apply_log_level(self.shared)
         try:

@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import fields
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import zmq
@@ -36,11 +37,12 @@ from vaultdb.config import NodeConfig
 from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.disks import inode_of
 from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.slices import QUOTA_NS, Scheduler, Slice
-from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, check_in_place
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.deferral import WORK_NS_MAX, ApplyDeferral
 from vaultdb.storage.apply.results import ResultSender
@@ -131,19 +133,36 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> ipc.Instal
         )
         tune_garbage_collector()
         LOOP_TIMER.install()
+        lock = node.database_dir / "LOCK"  # RocksDB keeps it open.
+        inode = inode_of(lock)
+        supervision.check_files = lambda: _exit_if_gone(lock, inode)
         try:
             while not supervision.stopping and process.pending_install is None:
                 supervision.heartbeat()
                 process.run_once()
+            supervision.check_files()
             if supervision.stopping:
                 process.finish()
                 return None
             return process.pending_install
         finally:
+            supervision.check_files = lambda: None
             process.close()
     finally:
         context.destroy(linger=0 if supervision.stopping else _LINGER_MS)
         engine.close()
+
+
+def _exit_if_gone(path: Path, inode: int) -> None:
+    """Exit if the database has been moved or replaced. After the restart, the log restores what is missing.
+
+    Closing the database would damage it: RocksDB would flush into the new directory, and record that in the old one.
+    """
+    try:
+        check_in_place(path, inode)
+    except CorruptData as error:
+        logger("storage").error("exiting after a fatal error", error=str(error))
+        os._exit(ExitCode.IO_FAILED)
 
 
 class StorageProcess:

@@ -16,8 +16,10 @@ from pathlib import Path
 import psutil
 
 from vaultdb import limits
-from vaultdb.errors import AlreadyOwned, ConfigInvalid, IoFailed, WrongIdentity
+from vaultdb.errors import AlreadyOwned, ConfigInvalid, Fatal, IoFailed, WrongIdentity
 from vaultdb.runtime import clock
+from vaultdb.runtime.disks import inode_of
+from vaultdb.runtime.supervisor_link import check_in_place
 from vaultdb.supervisor.identity import ProcessIdentity
 
 _RETRY_MS = 10
@@ -37,6 +39,7 @@ class DataLock:
     def __init__(self, path: Path, fd: int) -> None:
         self._path = path
         self._fd = fd
+        self._directory = inode_of(path.parent)
 
     @classmethod
     def acquire(cls, path: Path, *, grace_ms: float = 0) -> DataLock:
@@ -72,6 +75,22 @@ class DataLock:
             os.pwrite(self._fd, text, 0)
         except OSError as error:
             raise IoFailed(f"{self._path}: {error.strerror}") from error
+
+    def check_directory(self) -> None:
+        """Raise CorruptData if the directory is no longer the one that was locked."""
+        check_in_place(self._path.parent, self._directory)
+
+    def renew(self, *, is_rebuilt: bool = False) -> None:
+        """Take the lock again if its file was deleted or replaced. Another directory is accepted only if `is_rebuilt`.
+
+        The kernel caches the path of an open file, so the check does not wait for a local disk.
+        """
+        with contextlib.suppress(OSError, Fatal):
+            if is_rebuilt:
+                self._directory = inode_of(self._path.parent)
+            if inode_of(self._path) != os.fstat(self._fd).st_ino:
+                self.check_directory()
+                _replace_descriptor(self._fd, self.acquire(self._path).fileno())
 
     def fileno(self) -> int:
         return self._fd
@@ -186,6 +205,21 @@ def make_private_dir(path: Path, *, levels: int) -> int:
     return fd
 
 
+def renew_private_dir(path: Path, fd: int, *, levels: int) -> bool:
+    """If the directory that `make_private_dir` opened as `fd` is gone, create an empty one and return True."""
+    with contextlib.suppress(OSError, IoFailed, ConfigInvalid):
+        if inode_of(path) != os.fstat(fd).st_ino:
+            _replace_descriptor(fd, make_private_dir(path, levels=levels))
+            empty_dir(path)
+            return True
+    return False
+
+
+def _replace_descriptor(fd: int, new_fd: int) -> None:
+    os.dup2(new_fd, fd, inheritable=False)
+    os.close(new_fd)
+
+
 def _check_private(level: Path) -> None:
     found = level.lstat()
     mode = stat.S_IMODE(found.st_mode)
@@ -202,7 +236,7 @@ def _check_private(level: Path) -> None:
 
 def empty_dir(path: Path, *, keep: Path | None = None) -> None:
     """Remove the files of `path`, all but `keep`."""
-    for entry in path.iterdir():
+    for entry in path.glob("*"):
         if entry != keep:
             with contextlib.suppress(OSError):
                 entry.unlink()

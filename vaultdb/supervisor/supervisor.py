@@ -13,7 +13,6 @@ import os
 import signal
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 
 import psutil
 import setproctitle
@@ -23,7 +22,13 @@ from vaultdb.errors import ExitCode
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.runtime.service import Service
-from vaultdb.runtime.supervisor_link import LEASE_BYTES, SHARED_BYTES, apply_log_level, publish_start_count
+from vaultdb.runtime.supervisor_link import (
+    LEASE_BYTES,
+    SHARED_BYTES,
+    SupervisorLink,
+    apply_log_level,
+    publish_start_count,
+)
 from vaultdb.supervisor import memory, process_state, restore_note, status
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import (
@@ -33,6 +38,7 @@ from vaultdb.supervisor.ownership import (
     empty_dir,
     make_private_dir,
     remove_private_dir,
+    renew_private_dir,
 )
 from vaultdb.supervisor.policy import GiveUp, RestartPolicy, describe
 from vaultdb.supervisor.processes import Child, fork_child
@@ -97,6 +103,8 @@ class Supervisor:
         self._tick_ns = min(TICK_MS_MAX, max(10, self._settings.silence_timeout_ms // 4)) * NS_PER_MS
         self._last_check_ns = self._started_ns
         self._sample_due_ns = 0
+        self._listening: set[str] = set()
+        """The processes whose sockets have been seen in the runtime directory since they started."""
 
     def run(self) -> int:
         """Run the node until SIGTERM, SIGINT or SIGHUP, or until it fails. Return 0, or the exit code of the failure.
@@ -111,9 +119,10 @@ class Supervisor:
             cleanup.callback(self._signals.close)
             check_restored(node.config.data_path)
             check_space(node.data_dir)
-            lock = DataLock.acquire(node.lock_path, grace_ms=LOCK_GRACE_MS)
-            cleanup.callback(lock.release)
-            cleanup.callback(os.close, make_private_dir(node.runtime_dir, levels=2))
+            self._lock = DataLock.acquire(node.lock_path, grace_ms=LOCK_GRACE_MS)
+            cleanup.callback(self._lock.release)
+            self._runtime_fd = make_private_dir(node.runtime_dir, levels=2)
+            cleanup.callback(os.close, self._runtime_fd)
             empty_dir(node.runtime_dir)
             self._starts = StartHistory(node.data_dir, self._identity.boot)
             self._starts.started()
@@ -142,6 +151,7 @@ class Supervisor:
         restore_note.log_and_remove(self._node.data_dir)
         while not self._signals.stop_requests:
             now_ns = monotonic_ns()
+            self._renew_files()
             failure = self._reap(now_ns) or self._start_due(now_ns)
             if failure is not None:
                 self._state, self._failure = "failed", failure
@@ -153,6 +163,23 @@ class Supervisor:
             self._signals.wait((self._next_wake_ns(now_ns) - monotonic_ns()) / NS_PER_MS)
         self._state = "stopping"
         return None
+
+    def _renew_files(self) -> None:
+        """Create the lock file and the runtime directory again if they were deleted, as by a cleaner of /tmp."""
+        self._lock.renew()
+        is_new = renew_private_dir(self._node.runtime_dir, self._runtime_fd, levels=2)
+        self._listening.update(name for name in _WITH_DATA if is_new or self._has_socket(name))
+
+    def _has_socket(self, name: str) -> bool:
+        return os.path.exists(self._node.runtime_dir / name)
+
+    def _restart_unreachable(self, now_ns: int) -> None:
+        """Restart the processes whose socket files are gone. Their connections work, but no new process can connect."""
+        for name in _WITH_DATA:
+            if name in self._listening and self._slots[name].child and not self._has_socket(name):
+                self._log.warning(f"the socket of {name} was deleted; restarting the process")
+                self._stop(name, monotonic_ns() + self._stop_share_ns)
+                self._slots[name].restart_at_ns = now_ns
 
     def _reap(self, now_ns: int) -> GiveUp | None:
         for slot in self._slots.values():
@@ -193,6 +220,7 @@ class Supervisor:
     def _restart_all(self, now_ns: int) -> None:
         """Restart all processes after the data was replaced, discarding the state of the api and the shared memory."""
         self._stop("api", monotonic_ns() + self._stop_share_ns)
+        self._lock.renew(is_rebuilt=True)
         self._shared[:] = bytes(len(self._shared))
         self._cache_memory.close()  # filling it with zeros would allocate all its pages
         self._cache_memory = memory.map_cache(self._node.config)
@@ -204,6 +232,8 @@ class Supervisor:
             if slot.restart_at_ns is None or now_ns < slot.restart_at_ns:
                 continue
             slot.restart_at_ns = None
+            self._listening.discard(slot.name)
+            self._restart_unreachable(now_ns)
             try:
                 slot.child = self._fork(slot)
             except OSError as error:
@@ -225,10 +255,15 @@ class Supervisor:
         return None
 
     def _fork(self, slot: ProcessSlot) -> Child:
+        def main(link: SupervisorLink) -> int:
+            if slot.name in _WITH_DATA:
+                self._lock.check_directory()
+            return slot.main(self._node, link)
+
         return fork_child(
             slot.name,
             f"vaultdb {self._node.name} {slot.name}",
-            partial(slot.main, self._node),
+            main,
             release=self._release_in_child,
             logging=self._node.config.logging,
             shared=self._shared,

@@ -1,6 +1,7 @@
 """The commands that operate a cluster.
 
 local_cluster.py, node.py       run a cluster on this machine, or one node or the monitor in the foreground
+node_guide.py                   what `-id NAME DIRECTORY` prints about its node
 status.py, doctor.py            status, health and logs; checks of a machine
 top.py                          the load by client and key
 members.py, tokens.py           membership and format versions; tokens and roles

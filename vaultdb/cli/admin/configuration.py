@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from vaultdb import config
-from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.console import DescribedGroup, advise
 from vaultdb.cli.options import LOCAL_CONFIG, ClusterOptions, Setting, cluster_options
 from vaultdb.cli.paths import PATH
 from vaultdb.cluster import defaults
@@ -48,7 +48,7 @@ def write_config(setting: Setting, path: Path | None, hosts: str | None, secure:
         click.echo(f"Wrote {path}: five nodes on this machine, with their data in {data_dir}.")
         if secure:
             click.echo(f"Clients need {path.parent / 'keys/ca.crt'} (--cacert, or the variable VAULTDB_CACERT).")
-            click.echo(
+            advise(
                 f"They also need a token. The root token is in {path.parent / 'keys/token'}; create others with"
                 " `vaultdb token create`."
             )
@@ -66,7 +66,7 @@ def write_config(setting: Setting, path: Path | None, hosts: str | None, secure:
         _print_copy_instructions(loaded)
         click.echo("On each host, these files must belong to the user that runs the node and the monitor.")
         token = _display_path(loaded.security.token_file)
-        click.echo(
+        advise(
             f"Also keep the root token, {token}, which has all rights. Create other tokens with `vaultdb token create`."
         )
 
@@ -116,6 +116,9 @@ def make_keys(
     from vaultdb.cluster.provisioning import credentials
 
     loaded, _ = options.load()
+    if host is None:
+        known = {str(one.id): one.name for one in loaded.nodes} | {one.name: one.name for one in loaded.nodes}
+        names = tuple(known.get(name, name) for name in names)
     if host is not None and len(names) != 1:
         raise click.UsageError("--host applies to a single node; specify exactly one NODE.")
     if new_authority:

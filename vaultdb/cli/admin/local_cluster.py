@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import chain
+from pathlib import Path
 
 import click
 from rich.console import Console
 
 from vaultdb.cli.admin_client import http_addresses
-from vaultdb.cli.console import echo_if_possible, exit_on_termination
+from vaultdb.cli.console import advise, echo_if_possible, exit_on_termination
 from vaultdb.cli.options import ClusterOptions, Setting, cluster_options, find_node
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import (
@@ -35,11 +37,12 @@ from vaultdb.cluster.launcher import config_reload, control, daemon, last_writes
 from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.cluster.launcher.runner import START_DEADLINE_MS, ClusterRunner
 from vaultdb.config import Config
-from vaultdb.errors import ConfigInvalid, Unavailable
+from vaultdb.errors import ConfigInvalid, Unavailable, VaultError
 from vaultdb.health.observations import Observer
 from vaultdb.net import tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime import logs
+from vaultdb.runtime.command_line import spell
 from vaultdb.runtime.service import unit_of
 from vaultdb.supervisor import memory, supervisor
 from vaultdb.supervisor.ownership import lock_holder
@@ -54,19 +57,21 @@ def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, deta
     """Start the cluster and the monitor. Ctrl-C stops them."""
     configuration, source = _load(options, nodes_max)
     parts = setting.parts()
+    announce = partial(_announce, configuration, preflight.redis_port_faults(configuration))
     if not detach:
         runner = runner_of(configuration, source, parts, echo_if_possible)
-        sys.exit(runner.run(lambda serves: announce(configuration, serves, "Ctrl-C stops the cluster.")))
+        sys.exit(runner.run(lambda serves: announce(serves, "Ctrl-C stops the cluster.")))
 
     serves = start_detached(configuration, source, parts)
     to_stop = options.command_line("stop")
-    announce(configuration, serves, f"The cluster is running in the background. To stop it: {to_stop}")
+    announce(serves, f"The cluster is running in the background. To stop it: {to_stop}")
     sys.exit(0 if serves else 1)
 
 
 def _load(options: ClusterOptions, nodes_max: int | None = None) -> tuple[Config, config_reload.ConfigSource]:
     """Return the configuration for a launcher, and where it came from."""
     configuration, path = options.load(nodes_max)
+    configuration = replace(configuration, data_dir=str(configuration.data_path))  # A symbolic link may change.
     source = config_reload.ConfigSource((options.file() or path).absolute(), options.overrides, nodes_max)
     return memory.fit_to_memory(configuration, nodes=len(configuration.nodes)), source
 
@@ -88,15 +93,17 @@ def start_detached(configuration: Config, source: config_reload.ConfigSource, pa
     preflight.check(configuration)  # report problems now, before output goes to a log file
 
     def background(report: daemon.StartupPipe) -> int:
-        runner = runner_of(configuration, source, parts, logs.logger("launcher").info)
+        runner = runner_of(configuration, source, parts, lambda text: logs.logger("launcher").info(spell(text)))
         return runner.run(report.send_started, report.close_in_child)
 
     return daemon.run_detached(background, logfiles.paths(configuration)["launcher"], configuration.logging)
 
 
-def announce(configuration: Config, serves: bool, hint: str) -> None:
+def _announce(configuration: Config, redis_faults: dict[str, str], serves: bool, hint: str) -> None:
     with contextlib.suppress(OSError):  # a failure to print must not stop the cluster
-        Console().print(tables.endpoints(configuration))
+        Console().print(tables.endpoints(configuration, redis_faults))
+        for name, fault in redis_faults.items():
+            click.echo(f"{name} cannot listen on its Redis port, {fault}. It serves only HTTP until the port is free.")
         click.echo(f"The data is stored in {configuration.data_path}.")
     if not serves:
         found = health.report_of(view.probe_cluster(configuration), Observer.for_this_process("this command"))
@@ -120,7 +127,7 @@ def stop(
     elsewhere = _running_elsewhere(cluster) if cluster.launcher else []
     stop_cluster(cluster)
     if cluster.launcher and (warning := last_writes.warning(cluster.config)):
-        click.echo(warning, err=True)
+        advise(warning, err=True)
     if hidden := discovery.unreadable_data_dirs(cluster.config):
         raise Unavailable(
             f"cannot stop the nodes in {hidden[0]}, because the directory belongs to another user; run this command as"
@@ -128,7 +135,7 @@ def stop(
         )
     if not cluster.launcher and not running:
         click.echo("Nothing is running here.")
-        if hint := _other_data_hint(options, cluster.config):
+        if hint := _other_data_hint(options):
             click.echo(f"{hint}.", err=True)
     elif cluster.launcher and not elsewhere:
         click.echo("The cluster is stopped.")
@@ -159,12 +166,12 @@ def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
     ]
 
 
-def _other_data_hint(options: ClusterOptions, configuration: Config) -> str:
+def _other_data_hint(options: ClusterOptions) -> str:
     """Return a hint if a cluster with this configuration file is running on another data directory, or else "". That
     happens after `start --data`, or a change of `data_dir`.
     """
     path = options.file()
-    found = record.data_dirs_started_with(configuration, path) if path and options.data_dir is None else []
+    found = record.data_dirs_started_with(path) if path and options.data_dir is None else []
     return (
         f"The cluster that was started with {path} is running with a different data directory; use --data"
         f" {shlex.quote(found[0])}"
@@ -247,9 +254,9 @@ def restart(options: ClusterOptions, name: str) -> None:
             f"cannot restart {node.name}, because it was not started by `vaultdb start` on this machine; start it with"
             " its original `vaultdb node` command"
         )
-    if not launched and (hint := _other_data_hint(options, configuration)):
+    if not launched and (hint := _other_data_hint(options)):
         raise Unavailable(f"cannot restart {node.name}. {hint}")
-    warn = partial(click.echo, err=True)
+    warn = partial(advise, err=True)
     if cluster.is_outdated:
         warn(
             "An earlier release started the cluster, so the node keeps its configuration until you run"
@@ -269,7 +276,7 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
     The demo feeds 33 years of prices to a strategy that reads a mirror and appends its trades to a tape, which a
     consumer books. It verifies the positions, and every price on every node. It uses the running cluster, but refuses
     to overwrite your keys under price/ or quote/. If no cluster is running, it starts one on a temporary directory, and
-    deletes it afterwards.
+    deletes it afterwards, unless the demo has failed.
     """
     from vaultdb.demo import scenario
 
@@ -278,19 +285,39 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
         if processes.of_cluster(options.cluster()):
             configuration = options.cluster().config
         else:
-            temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="vaultdb-demo-"))
+            temporary = stack.enter_context(_demo_directory())
             configuration, source = _load(replace(options, data_dir=temporary))
             console.print(f"No cluster is running. Starting a temporary one in {temporary}.")
             start_detached(configuration, source, setting.parts())
             stack.callback(stop_cluster, record.find(configuration))
+        click.echo(f"Watch the demo in the monitor at {configuration.monitor_url}")
         is_good = scenario.run(
             configuration,
             console,
             kill=lambda name: node_control.kill(find_node(configuration, name)),
-            restart=lambda name: node_control.restart(configuration, find_node(configuration, name)),
+            restart=lambda name: node_control.restart(
+                configuration, find_node(configuration, name), wait_ms=scenario.CATCH_UP_MS
+            ),
             days=days,
         )
-    sys.exit(0 if is_good else 1)
+        if not is_good:
+            raise VaultError("the demo's checks have failed")
+
+
+@contextlib.contextmanager
+def _demo_directory() -> Iterator[str]:
+    """Provide a temporary data directory. After an error, its logs are kept, and the error says how to read them."""
+    directory, is_kept = tempfile.mkdtemp(prefix="vaultdb-demo-"), False
+    try:
+        yield directory
+    except VaultError as error:
+        if not (is_kept := any(Path(directory).iterdir())):
+            raise
+        message = str(error).replace("`vaultdb logs", f"`vaultdb logs --data {shlex.quote(directory)}")
+        raise VaultError(f"{message}\nThe logs and the data were kept in {directory}.") from error
+    finally:
+        if not is_kept:
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 COMMANDS = (start, stop, kill, restart, run_demo)

@@ -9,7 +9,7 @@ from typing import Any
 import click
 from rich.console import Console
 
-from vaultdb.cli.console import DescribedGroup, warn
+from vaultdb.cli.console import DescribedGroup, advise, warn
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.client.admin import Document
 from vaultdb.cluster import expansion, switchover, tables, view
@@ -184,9 +184,7 @@ def show_version(options: ClusterOptions, as_json: bool) -> None:
     for obstacle in document["obstacles"]:
         click.echo(f"Cannot switch to newer formats yet: {obstacle}.")
     if document["newest"] != document["in_use"] and not document["obstacles"]:
-        click.echo(
-            "All members support newer formats. `vaultdb cluster upgrade` switches to them; this cannot be undone."
-        )
+        advise("All members support newer formats. `vaultdb cluster upgrade` switches to them; this cannot be undone.")
 
 
 @cluster_tools.command("upgrade")

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import sys
+from dataclasses import replace
 from typing import Any
 
 import click
 
+from vaultdb.cli.admin import node_guide
 from vaultdb.cli.admin_client import admin_of, drop_spent_token, http_addresses
-from vaultdb.cli.console import echo_if_possible
+from vaultdb.cli.console import advise, echo_if_possible
 from vaultdb.cli.options import ClusterOptions, Setting, cluster_options
+from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.client.admin import address_of
 from vaultdb.cluster import discovery, foreground, joining
 from vaultdb.config import Config, NodeConfig
-from vaultdb.errors import Fatal
+from vaultdb.errors import ConfigInvalid, Fatal
 from vaultdb.net import known_members
 from vaultdb.runtime import logs
 from vaultdb.supervisor import memory, supervisor
@@ -23,7 +27,8 @@ _NEXT = "; default: one above the highest in use."
 
 @click.command()
 @cluster_options
-@click.option("--id", "node_id", type=int, metavar="ID", help="Run the configured node with this id.")
+@click.argument("directory", required=False, type=PATH_TEXT)
+@click.option("--id", "-id", "node_id", metavar="NODE", help="Run the configured node with this name or id.")
 @click.option(
     "--join", "seed", metavar="URL", help="Join the cluster of the node at URL (http://host:port) as a new node."
 )
@@ -39,11 +44,14 @@ _NEXT = "; default: one above the highest in use."
 @click.option("--native-port", type=int, metavar="PORT", help=f"With --join: port for the Redis protocol{_NEXT}")
 @click.pass_obj
 def node(
-    setting: Setting, options: ClusterOptions, node_id: int | None,
+    setting: Setting, options: ClusterOptions, directory: str | None, node_id: str | None,
     seed: str | None, name: str | None, host: str | None, listen: str | None, http_port: int | None,
     peer_port: int | None, native_port: int | None,
 ) -> None:  # fmt: skip
     """Run one node in the foreground, for production use. It logs to standard error, and stops on SIGTERM.
+
+    DIRECTORY is the data directory, as with --data. With it, the node also says how to start the nodes that it needs
+    for a majority, and when it is ready.
 
     With --join, the node is added to a running cluster as a learner. Its data directory is named after it. Use the same
     command to start it again.
@@ -58,7 +66,12 @@ def node(
         raise click.UsageError("--join requires --name.")
     if seed is None and (wanted or name is not None):
         raise click.UsageError(f"--{next(iter(wanted), 'name').replace('_', '-')} requires --join.")
-    given, _ = options.load()
+    if directory is not None and (options.data_dir is not None or seed is not None):
+        raise click.UsageError("DIRECTORY cannot be combined with --data or --join.")
+    given, _ = (options if directory is None else replace(options, data_dir=directory)).load()
+    if directory is not None:
+        os.environ["VAULTDB_DATA_DIR"] = given.data_dir  # The commands that the node suggests get it from there.
+        given = node_guide.with_short_wait(given)
     configuration = memory.fit_to_memory(given, nodes=1)
     try:
         if seed is not None and name is not None:
@@ -68,9 +81,9 @@ def node(
             )
         else:
             assert node_id is not None
-            this_node = configuration.node(node_id)
+            this_node = configuration.node(_id_of(configuration, node_id))
             if listen is not None:
-                this_node = joining.with_listen(configuration, this_node.name, listen).node(node_id)
+                this_node = joining.with_listen(configuration, this_node.name, listen).node(this_node.id)
         parts = setting.parts()
         logs.configure(this_node.config.logging, node=this_node.name, process="supervisor")
         if configuration != memory.with_api_cache_share(given, nodes=1):
@@ -78,11 +91,23 @@ def node(
                 "cache sizes reduced to fit the cgroup's memory limit",
                 cache_bytes=configuration.cache_bytes,
             )
+        if directory is not None:
+            node_guide.start(this_node, options)
         code = supervisor.run(this_node, parts.mains)
     except Fatal as error:
-        click.echo(f"Error: {error}", err=True)
+        advise(f"Error: {error}", err=True)
         code = error.exit_code
     sys.exit(int(code))
+
+
+def _id_of(config: Config, wanted: str) -> int:
+    """Return the id of the node with this id or name. Raises ConfigInvalid for an unknown name."""
+    ids = {one.name: one.id for one in config.nodes} | {str(one.id): one.id for one in config.nodes}
+    try:
+        return ids[wanted] if wanted in ids else int(wanted)
+    except ValueError:
+        names = ", ".join(one.name for one in config.nodes)
+        raise ConfigInvalid("invalid node name", [f"there is no node {wanted!r}; the nodes are {names}"]) from None
 
 
 def _join(config: Config, name: str, wanted: dict[str, Any], seed: tuple[str, int], listen: str | None) -> NodeConfig:

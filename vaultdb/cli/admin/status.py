@@ -12,6 +12,7 @@ import click
 from vaultdb.cli import output
 from vaultdb.cli.admin import monitor_admin
 from vaultdb.cli.admin_client import admin_of
+from vaultdb.cli.console import advise
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cluster import discovery, health, logfiles, processes, tables
@@ -49,7 +50,7 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None, voters:
             lambda: options.local_cluster().config,
             observer,
             round(1000 * wait_s),
-            lambda summary: click.echo(summary, err=True),
+            lambda summary: advise(summary, err=True),
             voters_only=voters,
         )
         cluster = options.local_cluster()
@@ -66,7 +67,7 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None, voters:
         click.echo(json.dumps(fields, indent=2))
     elif not processes.of_cluster(cluster) and not discovery.may_run_elsewhere(cluster.config):
         for name, reason in [(node.node.name, node.failure) for node in seen.nodes if node.failure]:
-            click.echo(f"{name} failed: {reason}")
+            advise(f"{name} failed: {reason}")
         click.echo(f"Nothing is running on this machine with the data directory {cluster.config.data_path}.")
         click.echo(
             discovery.other_cluster_hint(cluster.config) or f"To start the cluster: {options.command_line('start')}"
@@ -82,9 +83,9 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None, voters:
         if cluster.launcher:
             click.echo(f"launcher: pid {cluster.launcher.pid}")
         for message in found.format(found.findings):
-            click.echo(message)
+            advise(message)
         if cluster.config.exposure:
-            click.echo(cluster.config.exposure)
+            advise(cluster.config.exposure)
         if seen.serves or not any(
             one.observation.rejects_token or one.observation.is_intercepted for one in seen.nodes
         ):
@@ -108,7 +109,7 @@ def check_health(options: ClusterOptions, everywhere: bool) -> None:
     config = options.local_cluster().config
     found = health.check(config, options.observer(config), everywhere=everywhere)
     for message in (*found.format(found.findings), *monitor_admin.silence_messages(config)):
-        click.echo(message)
+        advise(message)
     if not found.are_nodes_healthy:
         sys.exit(1)
     click.echo(f"Up, admitted and caught up: {', '.join(found.node_names)}.")
@@ -142,7 +143,7 @@ def show_logs(
             " its log with `journalctl -u UNIT`"
         )
     for message in elsewhere:
-        click.echo(message, err=True)
+        advise(message, err=True)
     width = max(len(one) for one in log_paths) if name is None else 0
     shown = output.format_log_line if output.is_terminal() else str
     followers = {one: logfiles.LogFollower(path) for one, path in log_paths.items()}

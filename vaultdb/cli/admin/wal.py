@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.console import DescribedGroup, advise
 from vaultdb.cli.paths import PATH
 from vaultdb.errors import NotFound
 from vaultdb.maintenance import loginspect
@@ -48,7 +48,7 @@ def verify_log(directory: Path) -> None:
     with not_found_is_usage():
         verdict = loginspect.verify(directory)
     for message in verdict.messages:
-        click.echo(message)
+        advise(message)
     sys.exit(0 if verdict.is_clean else 1)
 
 

@@ -11,7 +11,7 @@ import click
 
 from vaultdb.cli import output
 from vaultdb.cli.connection import ClientArgs, connection_options
-from vaultdb.cli.console import exit_on_termination
+from vaultdb.cli.console import advise, exit_on_termination
 from vaultdb.cli.data.load_generator import WORKLOADS, BenchResult, BenchRunner, BenchSettings, CallLatencies
 from vaultdb.cli.data.workloads import DISTRIBUTIONS
 from vaultdb.cli.data.workloads import WORKLOADS as YCSB
@@ -119,7 +119,7 @@ def bench(
                 _warn_about_limits(workload, measured)
     finally:
         if run.has_written:
-            click.echo(f"Some benchmark keys may remain. To delete them: vaultdb del --prefix {prefix} --yes", err=True)
+            advise(f"Some benchmark keys may remain. To delete them: vaultdb del --prefix {prefix} --yes", err=True)
     if as_json:
         output.print_json({**plan._asdict(), "workloads": rows})
 

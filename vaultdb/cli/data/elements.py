@@ -9,6 +9,7 @@ import click
 
 from vaultdb import limits
 from vaultdb.cli import output
+from vaultdb.cli.console import advise
 from vaultdb.client._core.requests import HistoryRequest, Read
 from vaultdb.client.blocking import Client
 
@@ -31,7 +32,7 @@ def print_elements(client: Client[bytes], key: str, read: Read, *, as_json: bool
         offset = page["next"]
         revisions.add(page["revision"])
     if len(revisions) > 1:
-        click.echo(
+        advise(
             "The key changed while it was being read, so elements may be missing or repeated. Use `vaultdb export` for"
             " a consistent copy.",
             err=True,

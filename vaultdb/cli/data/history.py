@@ -10,7 +10,7 @@ import click
 
 from vaultdb.cli import completion, output
 from vaultdb.cli.connection import data_command, given_connection
-from vaultdb.cli.console import DataCommand, exit_on_termination
+from vaultdb.cli.console import DataCommand, advise, exit_on_termination
 from vaultdb.cli.data.keys import AS_HEX, AS_JSON, PREFIX, is_interactive
 from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
@@ -78,7 +78,7 @@ def _show_key_history(client: Client[bytes], key: str, limit: int | None, *, as_
     changes = client.history(key, limit=limit)
     if not changes and not changes.purges:
         hint = f"For all keys that start with it, use: vaultdb history --prefix {shlex.quote(key)}"
-        click.echo(f"No changes found for this key. {hint}", err=True)
+        advise(f"No changes found for this key. {hint}", err=True)
     for change in changes:
         _show_change(key, change, with_key=False, as_json=as_json, as_hex=as_hex)
     if len(changes) != limit:

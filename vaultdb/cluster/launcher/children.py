@@ -72,6 +72,7 @@ class LaunchedNode:
         IoFailed.
         """
         if self.next_node is not self.node:
+            self.next_node.may_found = self.node.may_found
             self.node = self.next_node
             self._policy = RestartPolicy(self.node.name, self.node.config.supervisor)
         self._log_offset = logfiles.prepare(self.node.log_file)

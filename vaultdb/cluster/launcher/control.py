@@ -62,6 +62,7 @@ class ControlServer:
         except OSError as error:
             self._listener.close()
             raise IoFailed(f"{path}: {error.strerror}") from error
+        self.inode = path.stat().st_ino
         self._listener.listen(_BACKLOG)
         self._listener.setblocking(False)
 

@@ -80,5 +80,5 @@ def _daemon(main: Callable[[StartupPipe], int], log_path: Path, report: StartupP
         return main(report)
     except VaultError as error:
         report.send_error(str(error))
-        logs.logger("launcher").error("the cluster failed to start", error=str(error))
+        logs.logger("launcher").error("the cluster failed", error=str(error))
         return 1

@@ -48,7 +48,11 @@ def leave_down(node: NodeConfig) -> None:
 
 
 def restart(
-    configuration: Config, node: NodeConfig, settings: dict[str, Any] | None = None, warn: Callable[[str], None] = print
+    configuration: Config,
+    node: NodeConfig,
+    settings: dict[str, Any] | None = None,
+    warn: Callable[[str], None] = print,
+    wait_ms: int | None = None,
 ) -> str:
     """Ask the launcher to restart a node, wait until it is ready, and return its role. Raises Unavailable.
 
@@ -59,7 +63,8 @@ def restart(
     answer = control.send_command(configuration, "restart", node=node.name, settings=settings, timeout_ms=timeout_ms)
     for warning in answer.splitlines()[1:]:
         warn(warning)
-    deadline_ns = clock.deadline_after_ms(START_DEADLINE_MS)
+    wait_ms = wait_ms or START_DEADLINE_MS
+    deadline_ns = clock.deadline_after_ms(wait_ms)
     while True:
         observed = view.probe_node(node)
         if observed.serves:
@@ -70,7 +75,7 @@ def restart(
             raise Unavailable(f"{node.name} failed: {observed.failure}; see `vaultdb logs {node.name}`")
         if clock.ms_until(deadline_ns) <= 0:
             raise Unavailable(
-                f"{node.name} is still not serving requests after {START_DEADLINE_MS // 1000} s"
+                f"{node.name} is still not serving requests after {wait_ms // 1000} s"
                 f" ({observed.not_ready_reason or observed.activity})."
                 f" It was left running; see `vaultdb logs {node.name}`"
             )

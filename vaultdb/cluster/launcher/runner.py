@@ -19,11 +19,13 @@ from vaultdb.cluster.launcher import config_reload, last_writes
 from vaultdb.cluster.launcher.children import EntryPoints, LaunchedNode, LaunchedService, Notify
 from vaultdb.cluster.launcher.control import ControlRequest, ControlServer, socket_path
 from vaultdb.config import Config
-from vaultdb.errors import ExitCode, Unavailable, VaultError
+from vaultdb.consensus.log.files import has_been_written
+from vaultdb.errors import CorruptData, ExitCode, Unavailable, VaultError
 from vaultdb.runtime import clock, locations
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.disks import inode_of
 from vaultdb.supervisor.identity import ProcessIdentity
-from vaultdb.supervisor.ownership import DataLock, empty_dir, make_private_dir, remove_private_dir
+from vaultdb.supervisor.ownership import DataLock, empty_dir, make_private_dir, remove_private_dir, renew_private_dir
 from vaultdb.supervisor.signals import SignalInbox
 
 START_DEADLINE_MS = 15_000
@@ -69,8 +71,9 @@ class ClusterRunner:
         self._expansion = expansion.ClusterExpansion([member.node for member in self._members], cluster, notify)
         self._is_settled = False
         """True once all running nodes have been seen as ready members. Starting a node resets it."""
-        self._private_fds: list[int] = []
-        """The launcher's file descriptors, which forked children must close."""
+        self._started_at = clock.wall_ms() / 1000
+        self._data_loss = ""
+        """The reason why the launcher stops, if its data directory is gone."""
 
     def run(self, report: Callable[[bool], None], release: Callable[[], None] = lambda: None) -> int:
         """Run the cluster until SIGTERM, Ctrl-C or a `stop` command, and return the launcher's exit status.
@@ -101,16 +104,34 @@ class ClusterRunner:
         """
         preflight.check(self._config)
         locations.expand(self._config.backup.archive)
-        lock = DataLock.acquire(record.lock_path(self._config))
-        cleanup.callback(lock.release)
+        self._lock = DataLock.acquire(record.lock_path(self._config))
+        cleanup.callback(self._lock.release)
         last_writes.clear_warning(self._config)
-        directory = make_private_dir(self._config.runtime_dir, levels=1)
-        cleanup.callback(os.close, directory)
+        self._runtime_fd = make_private_dir(self._config.runtime_dir, levels=1)
+        cleanup.callback(os.close, self._runtime_fd)
         cleanup.callback(self._clear_runtime_dir)
         self._control = ControlServer(socket_path(self._config))
-        cleanup.callback(self._control.remove)
-        record.write(self._config, self._source.path, ProcessIdentity.of(os.getpid()), clock.wall_ms() / 1000)
-        self._private_fds = [lock.fileno(), directory]
+        cleanup.callback(lambda: self._control.remove())  # `_renew_files` may replace the socket.
+        self._write_record()
+
+    def _write_record(self) -> None:
+        record.write(self._config, self._source.path, ProcessIdentity.of(os.getpid()), self._started_at)
+
+    def _renew_files(self) -> None:
+        """Create the launcher's files again if they were deleted. Raises CorruptData if the data directory is gone."""
+        try:
+            self._lock.check_directory()
+        except CorruptData as error:
+            self._data_loss = f"{error}, so the cluster has stopped; put the directory back before you start it again"
+            raise CorruptData(self._data_loss) from error
+        self._lock.renew()
+        renew_private_dir(self._config.runtime_dir, self._runtime_fd, levels=1)
+        with contextlib.suppress(OSError, VaultError):  # The next call tries again.
+            if inode_of(path := socket_path(self._config)) != self._control.inode:
+                old, self._control = self._control, ControlServer(path)
+                old.close()
+            if not record.record_path(self._config).exists():
+                self._write_record()
 
     def _release_in_child(self) -> None:
         self._signals.reset_in_child()
@@ -120,7 +141,7 @@ class ClusterRunner:
         for member in self._members:
             if member.restart_request is not None:
                 member.restart_request.close()
-        for fd in self._private_fds:
+        for fd in (self._lock.fileno(), self._runtime_fd):
             os.close(fd)
         self._release_callers()
 
@@ -160,6 +181,9 @@ class ClusterRunner:
         observed = view.probe_cluster(self._config, _START_HTTP_TIMEOUT_S)
         running = {member.node.id for member in self._members if member.pid is not None}
         self._expansion.step(observed)
+        for member in self._members:
+            with contextlib.suppress(OSError):
+                member.node.may_found = member.node.may_found and not has_been_written(member.node.log_dir)
         # A node that has not reported a role yet may turn out to be waiting to join.
         all_reported = all(node.has_role for node in observed.nodes if node.node.id in running)
         missing = {node.node.id for node in observed.nodes} - running
@@ -172,6 +196,7 @@ class ClusterRunner:
 
     def _run_until_stopped(self) -> int:
         while not self._signals.stop_requests:
+            self._renew_files()
             self._poll_children(monotonic_ns())
             if all(member.has_ended for member in self._members):
                 self._notify("all nodes have stopped")
@@ -259,6 +284,7 @@ class ClusterRunner:
         """Start the node and notify the operator. Return whether that succeeded, and the message."""
         self._is_settled, member.restart_at_ns = False, None
         try:
+            self._lock.check_directory()
             member.start(self._release_in_child)
         except VaultError as error:
             ok, text = False, f"{member.node.name} cannot be started: {error}"
@@ -292,7 +318,7 @@ class ClusterRunner:
             for service in self._services:
                 service.poll_stopping(now_ns)
         was_forced = self._signals.stop_requests > max(earlier_requests, 1)
-        if self._archive_tail is not None and self._has_started and not was_forced:
+        if self._archive_tail is not None and self._has_started and not was_forced and not self._data_loss:
             last_writes.archive(self._config, self._archive_tail, self._signals, self._release_in_child)
             if warning := last_writes.warning(self._config):
                 self._notify(warning)
@@ -304,11 +330,17 @@ class ClusterRunner:
             service.kill()
 
     def _clear_runtime_dir(self) -> None:
-        """Delete the launcher's runtime files, and those that killed nodes left behind."""
+        """Delete the launcher's runtime files, and those that killed nodes left behind. If the cluster has failed,
+        leave the reason for `vaultdb status`.
+        """
         for member in self._members:
             directory = member.node.runtime_dir
             if directory.is_dir():
                 remove_private_dir(directory)
+            if self._data_loss or (self._has_started and not self._signals.stop_requests and member.failed):
+                with contextlib.suppress(VaultError):
+                    os.close(make_private_dir(directory, levels=2))
+                    view.record_failure(member.node, self._data_loss or member.describe_exit())
         empty_dir(self._config.runtime_dir)
         with contextlib.suppress(OSError):  # a node that another process runs may still use it
             self._config.runtime_dir.rmdir()

@@ -46,9 +46,10 @@ from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState, RestoredState
-from vaultdb.runtime.disks import sync_directory
+from vaultdb.runtime.disks import inode_of, sync_directory
 from vaultdb.runtime.failpoints import reach
 from vaultdb.runtime.loop_timer import LOOP_TIMER
+from vaultdb.runtime.supervisor_link import check_in_place
 
 _LOG_ID_BYTES = 8
 
@@ -67,6 +68,7 @@ class Segment:
     """What the event loop knows about one segment file of the log."""
 
     header: SegmentHeader
+    inode: int
     size: int
     """The offset at which the last record that is known to be durable ends."""
     overwrites_base: bool = False
@@ -225,6 +227,11 @@ class WriteAheadLog:
                 raise IoFailed(f"log segment {number} cannot be read: {error.strerror}") from error
         return found
 
+    def check_files(self) -> None:
+        """Raise CorruptData if a segment is gone. Writes to the open one would succeed, but not survive a restart."""
+        for segment in self._segments:
+            check_in_place(segment_path(self._directory, segment.header.number), segment.inode)
+
     def written(self, record: WrittenRecord) -> None:
         """Add a durable record to the index, and delete the segments that it made obsolete."""
         if record.new_segment is not None and record.new_segment.begins:
@@ -301,7 +308,7 @@ class WriteAheadLog:
 
     def _add_segment(self, header: SegmentHeader) -> None:
         """Register a segment with size 0. The caller sets the real size."""
-        self._segments.append(Segment(header, 0))
+        self._segments.append(Segment(header, inode_of(segment_path(self._directory, header.number)), 0))
 
     def _begin_segment(self, number: int) -> None:
         """Create segment `number` after the recovered segments. It gets the format version of the previous segment, but

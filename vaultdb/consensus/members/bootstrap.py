@@ -69,6 +69,7 @@ class _Bootstrap:
         timeout_ns = node.config.cluster.founding_timeout_ms * NS_PER_MS
         self._alive_ns = max(timeout_ns, _ALIVE_MIN_NS)
         self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns, node.config.learners)
+        self._founding.may_found = node.may_found
         me = Sender(node.config.cluster.name, "", node.id, log_id, secrets.randbits(62), 0, 0)
         self._peers.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in node.peers}, me)
         self._local: sockets.Socket | None = None

@@ -8,6 +8,7 @@ the nodes in its configuration. Every frame carries the id of its sender's clust
     a majority answers, the rest is silent    found it after `timeout_ns`, or once another node has founded it
     a node does not know this node's key      wait, because that node may have a cluster
     a silent node accepts connections         wait, likewise: it runs, but may be frozen or unable to reach this node
+    its launcher has seen it with a log       wait, because its data was moved or deleted
 
 A configured learner never founds a cluster, and counts towards no majority. The others still ask it, because after a
 switchover or a recovery it may be a voter.
@@ -63,6 +64,7 @@ class FoundingDecision:
         """Whether an existing cluster has this node as a member."""
         self.rejected_by: Collection[NodeId] = ()
         """The nodes that are running, but reject this node's connections because they do not know its public key."""
+        self.may_found = True
         self.alive: Collection[NodeId] = ()
         """The nodes that have recently accepted a connection from this node."""
 
@@ -112,7 +114,7 @@ class FoundingDecision:
         """
         if self._is_member:
             return NOBODY_YET
-        if self.cluster_id is not None or self._me in self._first.learners:
+        if self.cluster_id is not None or self._me in self._first.learners or not self.may_found:
             return None
         is_due = self._is_founded or now_ns - self._last_change_ns >= self._timeout_ns
         if not self.silent or (is_due and self._is_majority and not self._silent_but_alive):
@@ -154,6 +156,11 @@ class FoundingDecision:
             )
         if self._me in self._first.learners:
             return f"{name} is a learner without data, and is waiting for the voters"
+        if not self.may_found:
+            return (
+                f"{name} has lost its data, and will not create an empty cluster; start the nodes that have data, or"
+                " stop the cluster and put the data back"
+            )
         if alive := ", ".join(self._silent_but_alive):
             return (
                 f"{name} has no data, and will not create a cluster until it hears from {alive}, where connections are"
