@@ -146,6 +146,13 @@ def test_a_release_of_chart_0_6_0_upgrades_with_its_values_keys_and_data(kuberne
         for host in ("db.example.com", "vaultdb-1.vaultdb.earlier.svc.cluster.local"):
             assert status_of(kubernetes, host, pods(kubernetes)["vaultdb-1"], keys["token"]) == "200"
 
+        with client.without_failures():  # The limit of `minMachines` changes, so the nodes restart meanwhile.
+            for replicas in (5, 3):
+                upgrade(kubernetes, f"--set replicas={replicas}")
+                check_members(kubernetes, replicas)
+                assert max(Counter(placement(kubernetes)).values()) == replicas // 2
+        client.check_nothing_is_lost()
+
 
 def test_a_changed_value_takes_effect_or_is_refused_before_anything_changes(kubernetes: Kubernetes) -> None:
     with kubernetes.new_namespace("values", machines=1):
@@ -183,6 +190,14 @@ def test_a_changed_value_takes_effect_or_is_refused_before_anything_changes(kube
         upgrade(kubernetes, "--set clusterDomain=desk.example")
         assert status_of(kubernetes, "vaultdb-0.vaultdb.values.svc.desk.example", before["vaultdb-0"], new) == "200"
         assert pods(kubernetes) == before
+
+        copy = kubernetes.get("secret vaultdb-keys") | {"metadata": {"name": "same-keys"}}
+        kubernetes.create(copy)
+        for values in ("existingSecret=same-keys,archiver.existingClaim=archive", "archiver.existingClaim="):
+            upgrade(kubernetes, f"--set {values}")
+            check_members(kubernetes, 1)
+        unused = secret(kubernetes, "vaultdb-tokens")["archiver.token"]
+        assert status_of(kubernetes, "localhost", pods(kubernetes)["vaultdb-0"], unused) == "401"
 
         kubernetes.run("kubectl delete statefulset vaultdb --cascade=orphan")
         upgrade(kubernetes, "--set storage.size=50Gi")
