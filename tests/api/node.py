@@ -18,7 +18,7 @@ from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import Fields, OnOutcomes, OnValues, ReadValues, WriteOutcome
+from vaultdb.api.model.results import Fields, OnOutcomes, OnValues, ReadValues, Recheck, WriteOutcome
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Conflict, Rejected, VaultError
 from vaultdb.kv.commands import Command
@@ -122,13 +122,14 @@ class LoopNode(Gateway):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         def on_outcomes(outcomes: list[WriteOutcome]) -> None:
             callback([self.error_after_write or outcome for outcome in outcomes])
 
         def execute() -> None:
             self.before_write()
-            Gateway.propose(self, commands, on_outcomes, idempotency_keys, queued=queued, by=by)
+            Gateway.propose(self, commands, on_outcomes, idempotency_keys, queued=queued, by=by, recheck=recheck)
 
         self.authors.append(by)
         self.messages.append(("write", len(commands)))

@@ -26,7 +26,7 @@ from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import OnOutcomes, OnValues, WriteOutcome
+from vaultdb.api.model.results import OnOutcomes, OnValues, Recheck, WriteOutcome
 from vaultdb.api.model.token_requests import LimitsSpec, TokenSpec, parse
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.config import ApiSettings, SecuritySettings
@@ -94,12 +94,13 @@ class ServedNode(LoopNode):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         def marked(outcomes: list[WriteOutcome]) -> None:
             self.applied.record_tokens_change(self.backends.applied_index)
             callback(outcomes)
 
-        super().propose(commands, marked, idempotency_keys, queued=queued, by=by)
+        super().propose(commands, marked, idempotency_keys, queued=queued, by=by, recheck=recheck)
 
     def probe(self) -> asyncio.Future[Any]:
         """Return a probe that is already finished, and that does not confirm a leader. See `Readiness.probe`."""

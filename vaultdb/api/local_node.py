@@ -14,7 +14,7 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
 from vaultdb.api.gateway.ipc.channel import IpcTransport
 from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.results import Fields, OnOutcomes
+from vaultdb.api.model.results import Fields, OnOutcomes, Recheck
 from vaultdb.api.status import cluster_health, report
 from vaultdb.config import LogLevel, NodeConfig
 from vaultdb.kv.commands import Command
@@ -76,10 +76,11 @@ class LocalNode(Gateway):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         if self._write_audit is not None:
             callback = self._write_audit.wrap_callback(commands, by, callback)
-        super().propose(commands, callback, idempotency_keys, queued=queued, by=by)
+        super().propose(commands, callback, idempotency_keys, queued=queued, by=by, recheck=recheck)
 
     async def status(self) -> Fields:
         readiness = self.readiness

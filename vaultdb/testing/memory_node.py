@@ -28,7 +28,7 @@ from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.results import OnOutcomes
+from vaultdb.api.model.results import OnOutcomes, Recheck
 from vaultdb.client._core.nodes import DEFAULT_PORT
 from vaultdb.client._core.requests import seconds_of
 from vaultdb.client._transport import in_memory
@@ -254,16 +254,17 @@ class _FaultInjectingGateway(Gateway):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         if not self.lost_writes or not any(map(effects.written_keys, commands)):
-            super().propose(commands, callback, idempotency_keys, queued=queued, by=by)
+            super().propose(commands, callback, idempotency_keys, queued=queued, by=by, recheck=recheck)
             return
 
         def lose(_: object = None) -> None:
             callback([_undecided() for _ in commands])
 
         if self.lost_writes.popleft():
-            super().propose(commands, lose, idempotency_keys, queued=queued, by=by)
+            super().propose(commands, lose, idempotency_keys, queued=queued, by=by, recheck=recheck)
         else:
             self._loop.call_soon(lose)
 

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from tests.api.auth.fixed_tokens import FixedTokens
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import CLUSTER_RIGHTS, Rights
 from vaultdb.api.auth.token_table import AccessToken
@@ -40,7 +41,7 @@ def test_a_right_allows_its_operations_and_no_others(right: str) -> None:
     async def reaches_the_node(name: str) -> bool:
         inner = mock.AsyncMock()
         principal = Principal(AccessToken("desk", "", Rights(may=frozenset({right})), 0, 0))
-        method = getattr(AuthorizedNode(inner, principal, mock.AsyncMock()), name)
+        method = getattr(AuthorizedNode(inner, principal, FixedTokens()), name)
         try:
             await method(**{parameter: ARGUMENTS.get(parameter) for parameter in inspect.signature(method).parameters})
         except Forbidden:
@@ -49,6 +50,6 @@ def test_a_right_allows_its_operations_and_no_others(right: str) -> None:
         getattr(inner, name).assert_awaited_once()
         return True
 
-    names = [name for name, _ in inspect.getmembers(Node, inspect.iscoroutinefunction)]
+    names = [name for name, _ in inspect.getmembers(Node, inspect.iscoroutinefunction) if name != "recheck_token"]
     allowed = {name for name in names if asyncio.run(reaches_the_node(name))}
     assert allowed == {*ALLOWED_TO_ALL, *ALLOWED_BY.get(right, "").split()}

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.api.auth.fixed_tokens import FixedTokens
 from tests.api.served_node import ServedNode
 from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
@@ -43,11 +44,8 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
         assert node.requests == [], "the token is void before the node is a member"
         return 1
 
-    async def admits(_: Principal) -> bool:
-        return True
-
     monkeypatch.setattr(token_admin, "_update_table", change)
-    guard = AuthorizedNode(cast(nodes.Node, node), Principal(TOKEN), admits)
+    guard = AuthorizedNode(cast(nodes.Node, node), Principal(TOKEN), FixedTokens())
     for more in ([{"change": "add"}] * 2, [{"change": "remove"}], [{"change": "add"}, {"change": "promote"}]):
         with pytest.raises(Forbidden):
             asyncio.run(guard.change_members(more))

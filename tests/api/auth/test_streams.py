@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import cast
 
+from tests.api.auth.fixed_tokens import FixedTokens
 from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import handler_of
 from tests.api.ranges import RangeNode, events_of, with_range_node
@@ -23,16 +24,13 @@ NDJSON = {b"accept": b"application/x-ndjson"}
 AFTER_COMPACTED = {b"last-event-id": b"-1"}
 
 
-class PrefixReader:
+class PrefixReader(FixedTokens):
     """A client whose token may read the keys under a/, until `is_valid` is cleared."""
 
     def __init__(self, node: RangeNode) -> None:
         self.is_valid = True
         principal = Principal(AccessToken("desk", "", Rights((b"a/",), ()), 0, 0))
-        self.node = AuthorizedNode(cast(Node, node.gateway), principal, self._revalidate)
-
-    async def _revalidate(self, _: Principal) -> bool:
-        return self.is_valid
+        self.node = AuthorizedNode(cast(Node, node.gateway), principal, self)
 
     async def status_of(self, path: bytes, query: bytes, headers: Headers) -> int:
         with MemoryConnection(handler_of(self.node).handle) as conversation:

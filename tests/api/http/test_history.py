@@ -8,11 +8,12 @@ import asyncio
 import json
 from collections.abc import Iterator
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock
 from urllib.parse import quote
 
 import pytest
 
+from tests.api.auth.fixed_tokens import FixedTokens
 from tests.api.conversation import Reply
 from tests.api.frontends import HttpFrontend, handler_of
 from tests.api.ranges import RangeFrontend
@@ -266,10 +267,6 @@ def test_history_queries_are_bounded(frontend: HistoryFrontend, monkeypatch: pyt
     assert frontend.get("/history?key=a").status == 429
 
 
-async def _admits(_: Principal) -> bool:
-    return True
-
-
 @pytest.mark.parametrize(
     ("target", "may"),
     [
@@ -298,7 +295,7 @@ def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None
             raise Compacted("the history is empty")
 
     principal = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
-    guard = AuthorizedNode(cast(Node, Inner()), principal, _admits)
+    guard = AuthorizedNode(cast(Node, Inner()), principal, FixedTokens())
     frontend = HttpFrontend()
     frontend.handler = handler_of(guard)
     assert frontend.request("GET", target).status == (410 if may else 403)
@@ -307,11 +304,9 @@ def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None
 
 def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
     """A CSV export is a single request but needs many queries, so the token is checked for each one."""
-
-    async def is_valid(_: Principal) -> bool:
-        return False
-
-    guard = AuthorizedNode(Mock(), Principal(AccessToken("desk", "", Rights((b"",), ()), 0, 0)), is_valid)
+    guard = AuthorizedNode(
+        AsyncMock(), Principal(AccessToken("desk", "", Rights((b"",), ()), 0, 0)), FixedTokens(is_valid=False)
+    )
     with pytest.raises(Unauthorized):
         asyncio.run(guard.history(HistorySpec(ipc.CHANGE_LIST, Range(), 0)))
 

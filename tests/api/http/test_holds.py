@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 from typing import Any
-from unittest import mock
 
 import pytest
 
+from tests.api.auth.fixed_tokens import FixedTokens
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
 from vaultdb import limits
@@ -32,7 +32,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> LoopNode:
 
 def token(node: LoopNode, sha256: str, writes: bytes = b"") -> AuthorizedNode:
     principal = Principal(AccessToken("desk", sha256, Rights((b"price", b"order"), (writes,)), 0, 0))
-    return AuthorizedNode(node, principal, mock.AsyncMock())
+    return AuthorizedNode(node, principal, FixedTokens())
 
 
 def txn(*, exists: bool, key: str = "price", put: str = "order", **fields: Any) -> commands.Txn:

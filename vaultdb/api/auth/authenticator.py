@@ -125,6 +125,10 @@ class Authenticator:
         principal = self._by_header.get(headers.get(b"authorization", b""))
         return principal if principal is not None and self.is_fresh and not principal.is_expired(wall_ms) else None
 
+    def known_principal(self, headers: Mapping[bytes, bytes]) -> Principal | None:
+        """Like `cached_principal`, for a read from the cache, in which the principal's node checks the token."""
+        return self._by_header.get(headers.get(b"authorization", b""))
+
     async def refresh_and_authenticate(
         self, headers: Mapping[bytes, bytes], address: str, path: bytes = b""
     ) -> Principal:
@@ -283,12 +287,25 @@ class Authenticator:
         """Like `is_current`, but first read the tokens again if they may have changed. Return False if they cannot be
         read.
         """
+        try:
+            return await self.refreshed_principal(principal) is principal
+        except Rejected:
+            return False
+
+    async def refreshed_principal(self, principal: Principal) -> Principal | None:
+        """Like `current_principal`, but first read the tokens again if they may have changed. Raises Rejected."""
         if not self.is_fresh:
-            try:
-                await self.refresh()
-            except Rejected:
-                return False
-        return self.is_current(principal)
+            await self.refresh()
+        return self.current_principal(principal)
+
+    def is_unchanged(self, principal: Principal) -> bool:
+        """Return whether `is_current` is certainly true, without reading the tokens."""
+        token = principal.token
+        return (
+            self.is_fresh
+            and self._principals.get(token.sha256) is principal
+            and not (token.expires_ms and principal.is_expired(wall_ms))
+        )
 
     async def refresh(self) -> None:
         """Read the current tokens from storage. Raises Unavailable."""
@@ -332,7 +349,7 @@ class Authenticator:
 
     def _make_principal(self, token: AccessToken) -> Principal:
         principal = Principal(token)
-        principal.node = AuthorizedNode(self._node, principal, self.revalidate)
+        principal.node = AuthorizedNode(self._node, principal, self)
         principal.node.set_limits(token.limits, self._limits_clock_ns)
         return principal
 

@@ -3,6 +3,9 @@
 Every request passes through here, whether it came over HTTP or the Redis protocol. The checks apply to the planned
 operations and every key in them, not to the names of routes and commands.
 
+A request may keep this object while it waits. The token is therefore checked again whenever data has been read, and
+whenever a write is about to be proposed.
+
 Access is denied by default. Nothing is forwarded generically, so a client with a token cannot reach a new operation of
 `Node` until it has a method here. tests/api/auth/test_authorized_node.py fails if that method checks no right.
 """
@@ -14,16 +17,17 @@ import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import cached_property, partial
 from itertools import takewhile
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, RateLimiter
-from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
+from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS, Rights
 from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.load.large_hashes import without_key
 from vaultdb.api.model import admin_replies, idempotency
 from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.holds import HoldingTxn
@@ -31,7 +35,7 @@ from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, PageReader
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
+from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, Recheck, WriteOutcome
 from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.config import LogLevel
@@ -74,20 +78,30 @@ class Principal:
         return hashlib.blake2b(key, digest_size=32, key=secret).hexdigest().encode()
 
 
+class TokenSource(Protocol):
+    """The valid tokens. `Authenticator` implements it, and documents the methods."""
+
+    def is_unchanged(self, principal: Principal) -> bool: ...
+
+    async def refreshed_principal(self, principal: Principal) -> Principal | None: ...
+
+    async def revalidate(self, principal: Principal) -> bool: ...
+
+
 class AuthorizedNode(AwaitableKeys):
     """Implements the node's interface for one token. Operations that the token does not allow fail with Forbidden, and
     those beyond its limits with Busy. Requests about the cluster and its tokens are never limited.
     """
 
-    def __init__(self, node: Node, principal: Principal, revalidate: Callable[[Principal], Awaitable[bool]]) -> None:
+    def __init__(self, node: Node, principal: Principal, tokens: TokenSource) -> None:
         self._node = node
         self._principal = principal
         self._rights = principal.rights
-        self._is_authorized = partial(revalidate, principal)
+        self._is_authorized = partial(tokens.revalidate, principal)
         self.hash_bytes_max = node.hash_bytes_max
         self.reveals_leases = b"" in principal.rights.write
         self.limits_reads = False
-        self._revalidate = revalidate
+        self._tokens = tokens
         self._limiter: RateLimiter | None = None
         self._page_keys_max: int | None = None
 
@@ -110,6 +124,46 @@ class AuthorizedNode(AwaitableKeys):
         if self._limiter is not None:
             self._limiter.charge_reads(count)
 
+    # Checks after a wait.
+
+    async def _recheck(self, check: Callable[[Rights, T], None], items: Iterable[T]) -> None:
+        """Raise Unauthorized if the token is no longer valid, or if it has new rights and `check` refuses one of the
+        items. Raise another Rejected if that cannot be known now.
+        """
+        if (current := await self._tokens.refreshed_principal(self._principal)) is None:
+            raise Unauthorized("the token was revoked or expired while the request was waiting")
+        try:
+            for item in () if current is self._principal else items:
+                check(current.rights, item)
+        except Forbidden as refusal:
+            raise Unauthorized(f"the token's rights changed while the request was waiting: {refusal}") from None
+
+    async def recheck_token(self, keys: Sequence[bytes]) -> None:
+        await self._recheck(Rights.check_read, keys)
+
+    async def _rechecked(self, keys: Range, result: T) -> T:
+        """Return what has been read from a range, if the token may still read it."""
+        await self._recheck(lambda rights, one: rights.check_range(*one), [keys])
+        return result
+
+    def _recheck_read(
+        self, keys: Sequence[bytes], callback: OnValues, values: ReadValues | None, error: Exception | None
+    ) -> None:
+        if values is None or self._tokens.is_unchanged(self._principal):
+            callback(values, error)
+        else:
+            critical_task(_after(self.recheck_token(keys), partial(callback, values, None), partial(callback, None)))
+
+    def _recheck_write(
+        self, commands: Sequence[Command], callback: OnOutcomes, recheck: Recheck | None, proceed: Callable[[], None]
+    ) -> None:
+        proceed = proceed if recheck is None else partial(recheck, proceed)
+        if self._tokens.is_unchanged(self._principal):
+            proceed()
+        else:
+            check = self._recheck(Rights.check_command, commands)
+            critical_task(_after(check, proceed, lambda refusal: callback([refusal] * len(commands))))
+
     # Keys.
 
     @property
@@ -118,10 +172,10 @@ class AuthorizedNode(AwaitableKeys):
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
         """Return cached values, or None on a cache miss or if the read is not allowed. The uncached read then reports
-        Forbidden or Busy.
+        the reason.
         """
         rights, limiter = self._rights, self._limiter
-        if not (rights.reads_all or all(map(rights.may_read, keys))):
+        if not ((rights.reads_all or all(map(rights.may_read, keys))) and self._tokens.is_unchanged(self._principal)):
             return None
         if limiter is None:
             return self._node.read_cached(keys, level)
@@ -139,7 +193,7 @@ class AuthorizedNode(AwaitableKeys):
         except (Forbidden, Busy) as refusal:
             asyncio.get_running_loop().call_soon(callback, None, refusal.with_traceback(None))
         else:
-            self._node.submit_read(allowed, level, callback)
+            self._node.submit_read(allowed, level, partial(self._recheck_read, allowed, callback))
 
     def reserve_reads(self, count: int) -> AuthorizedNode:
         if self._limiter is None or not count:
@@ -160,7 +214,7 @@ class AuthorizedNode(AwaitableKeys):
     @cached_property
     def _unlimited(self) -> AuthorizedNode:
         """The node with the same rights and no limits. Redis transactions are merged only if they share this object."""
-        return AuthorizedNode(self._node, self._principal, self._revalidate)
+        return AuthorizedNode(self._node, self._principal, self._tokens)
 
     def propose(
         self,
@@ -170,6 +224,7 @@ class AuthorizedNode(AwaitableKeys):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         """Propose the commands that the token allows, in order and under the token's name. Each command that it does
         not allow fails with Forbidden. If the allowed commands together exceed a rate limit, they all fail with Busy,
@@ -196,25 +251,20 @@ class AuthorizedNode(AwaitableKeys):
                     self._limiter.admit_commands([*charged.values()])
             except Busy as refusal:
                 refusals |= dict.fromkeys(charged, refusal.with_traceback(None))
-        if not refusals:
-            self._node.propose(commands, callback, idempotency_keys, queued=queued, by=by)
-            return
-        allowed = [position for position in range(len(commands)) if position not in refusals]
-
-        def merge_refusals(outcomes: list[WriteOutcome]) -> None:
-            remaining = iter(outcomes)
-            callback(
-                [refusals[position] if position in refusals else next(remaining) for position in range(len(commands))]
-            )
-
-        if allowed:
-            allowed_idempotency_keys = (
-                None if idempotency_keys is None else [idempotency_keys[position] for position in allowed]
-            )
-            allowed_commands = [commands[position] for position in allowed]
-            self._node.propose(allowed_commands, merge_refusals, allowed_idempotency_keys, queued=queued, by=by)
+        if refusals:
+            callback = partial(_merge_refusals, refusals, callback)
+            commands = [one for position, one in enumerate(commands) if position not in refusals]
+            if idempotency_keys is not None:
+                idempotency_keys = [one for position, one in enumerate(idempotency_keys) if position not in refusals]
+            if not commands:
+                asyncio.get_running_loop().call_soon(callback, [])
+                return
+        recheck = partial(self._recheck_write, commands, callback, recheck)
+        if self._tokens.is_unchanged(self._principal):
+            self._node.propose(commands, callback, idempotency_keys, queued=queued, by=by, recheck=recheck)
         else:
-            asyncio.get_running_loop().call_soon(merge_refusals, [])
+            propose = partial(self._node.propose, queued=queued, by=by, recheck=recheck)
+            recheck(partial(propose, commands, callback, idempotency_keys))
 
     def page_reader(self, keys: Sequence[bytes]) -> PageReader:
         """The right to read a key covers its pages, which do not count towards the token's limits."""
@@ -240,19 +290,19 @@ class AuthorizedNode(AwaitableKeys):
     async def keys(self, spec: ScanSpec) -> ipc.Page:
         self._rights.check_range(*spec.range)
         self._admit_reads()
-        return await self._node.scans.keys(spec)
+        return await self._rechecked(spec.range, await self._node.scans.keys(spec))
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
         self._rights.check_range(*spec.range)
         self._admit_reads()
         async for rows in self._node.scans.rows(spec):
             self._charge_rows(len(rows))
-            yield rows
+            yield await self._rechecked(spec.range, rows)
 
     async def count(self, spec: ScanSpec) -> tuple[ipc.Page, ReadIndex]:
         self._rights.check_range(*spec.range)
         self._admit_reads()
-        return await self._node.scans.count(spec)
+        return await self._rechecked(spec.range, await self._node.scans.count(spec))
 
     async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
         self._check_scan(spec)
@@ -264,7 +314,7 @@ class AuthorizedNode(AwaitableKeys):
             self._charge_rows(len(rows))
             return convert(rows)
 
-        return await self._node.scans.page(spec, charged)
+        return await self._rechecked(self.range_of(spec), await self._node.scans.page(spec, charged))
 
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> AuthorizedScan:
         """Stream a range of keys. The stream ends when the token becomes invalid."""
@@ -292,14 +342,11 @@ class AuthorizedNode(AwaitableKeys):
         self._admit_reads()
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
-        if spec.what == ipc.CHANGE_LIST and not await self._is_authorized():  # a CSV file takes many queries
-            raise Unauthorized(_TOKEN_INVALID)
-        if spec.what in (ipc.DIFFERENCES, ipc.CHANGE_LIST):
-            self._rights.check_range(*spec.range)
-        else:
-            self._rights.check_read(spec.range.start)
+        _check_history(self._rights, spec)
         self._admit_reads()
-        return await self._node.history(spec)
+        result = await self._node.history(spec)
+        await self._recheck(_check_history, [spec])
+        return result
 
     # The node and its cluster.
 
@@ -371,7 +418,7 @@ class AuthorizedNode(AwaitableKeys):
     async def usage(self, spec: UsageSpec) -> Fields:
         self._rights.check_range(*Range.of_prefix(spec.prefix))
         self._admit_reads()
-        return await self._node.usage(spec)
+        return await self._rechecked(Range.of_prefix(spec.prefix), await self._node.usage(spec))
 
     async def disk(self) -> Fields:
         self._rights.check(METRICS)
@@ -407,6 +454,27 @@ class AuthorizedNode(AwaitableKeys):
 
     def token_admin(self) -> TokenManager:
         return TokenManager(self._node, self._principal.token)
+
+
+def _check_history(rights: Rights, spec: HistorySpec) -> None:
+    if spec.what in (ipc.DIFFERENCES, ipc.CHANGE_LIST):
+        rights.check_range(*spec.range)
+    else:
+        rights.check_read(spec.range.start)
+
+
+async def _after(check: Awaitable[None], proceed: Callable[[], None], refuse: Callable[[Rejected], None]) -> None:
+    try:
+        await check
+    except Rejected as refusal:
+        refuse(refusal)
+    else:
+        proceed()
+
+
+def _merge_refusals(refusals: dict[int, Rejected], callback: OnOutcomes, outcomes: list[WriteOutcome]) -> None:
+    remaining = iter(outcomes)
+    callback([refusals.get(position) or next(remaining) for position in range(len(refusals) + len(outcomes))])
 
 
 class _ChargingEncoder:

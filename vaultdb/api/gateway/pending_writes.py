@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from vaultdb.api.gateway.stages import StageTimer
 from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.results import OnOutcomes, WriteOutcome, WriteResult
+from vaultdb.api.model.results import OnOutcomes, Recheck, WriteOutcome, WriteResult
 from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
@@ -78,5 +78,6 @@ class PendingWrite(Struct, eq=False):
     """The name of the client's token, or "" if this node requires none."""
     commands: Sequence[Command]
     idempotency_keys: IdempotencyKeys
+    recheck: Recheck | None
     repeats: int = 0
     repeat_until_ns: int = 0

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from vaultdb import limits
 from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.results import OnOutcomes, WriteOutcome
+from vaultdb.api.model.results import OnOutcomes, Recheck, WriteOutcome
 from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.turns import hash_keys
@@ -28,10 +28,11 @@ class PieceSender:
         proposed: Sequence[commands.Command],
         callback: OnOutcomes,
         idempotency_keys: IdempotencyKeys,
+        recheck: Recheck | None,
     ) -> None:
         transaction, *self._others = proposed
         assert isinstance(transaction, commands.LargeTxn), "internal error: only a large transaction has pieces"
-        self._propose, self._callback = propose, callback
+        self._propose, self._callback, self._recheck = propose, callback, recheck
         self._idempotency_keys = [*(idempotency_keys or [None] * len(proposed))]
         self._pieces = split(transaction)
         self._name, self._count = os.urandom(commands.UPLOAD_NAME_BYTES), 0
@@ -65,6 +66,8 @@ class PieceSender:
                 outcome = Unavailable("a large change was interrupted, so nothing was changed; send it again")
             if isinstance(outcome, VaultError):
                 self._callback([outcome] * (1 + len(self._others)))
+            elif self._recheck is not None:
+                self._recheck(self.send_next)
             else:
                 self.send_next()
 

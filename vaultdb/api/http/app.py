@@ -112,12 +112,20 @@ class ApiFlask(LoopFlask):
         if is_on_loop := call is None or call.is_on_loop:
             LOOP_TIMER.enter(f"HTTP route {rule}")  # This is the pattern, which contains no key.
         view: Any = self.view_functions[rule.endpoint]
+        awaits_body = call is not None and not call.request.is_complete
+
+        def admit(*, has_waited: bool) -> None:
+            if has_waited and "caller" in g:  # The token may have been revoked while the body was arriving.
+                g.caller = wait_for(current_backend().authenticate(_raw_path(), raw_headers()))
+            if PUBLIC not in rights:
+                g.caller.check(rights or (ANY_TOKEN,))
+
         if (route := self.routes.get(rule.endpoint)) is None:
             _begin_audit(marker_of(view, method, "audit_event"))
         else:
             arguments = _validated_arguments(view, route.signature, request.view_args or {})
-        if PUBLIC not in (rights := rights_of(view, method)):
-            g.caller.check(rights or (ANY_TOKEN,))
+        rights = rights_of(view, method)
+        admit(has_waited=awaits_body)
         if route is not None:
             result = view(**arguments) if self.is_plain(rule.endpoint) else wait_for(view(**arguments))
             status = route.signature.reply.status
@@ -131,6 +139,7 @@ class ApiFlask(LoopFlask):
                     raise
                 warn_of_cross_site_write()
             call.read_body(limits.HTTP_BODY_BYTES_MAX)  # A task that the view starts could not wait for it.
+            admit(has_waited=awaits_body)
         dispatch, g.reached_extension_view = super().dispatch_request, True
         if call is not None and is_on_loop and self.is_plain(rule.endpoint):  # Middleware has changed the route.
             return wait_for(call.handler.in_thread(lambda _: dispatch()))

@@ -89,7 +89,7 @@ class FastPathHandler(HttpHandler):
         """
         node = self._node
         if self._authenticator is not None:
-            principal = self._authenticator.cached_principal(head.raw_headers)
+            principal = self._authenticator.known_principal(head.raw_headers)
             if principal is None or load.counted_token != principal.name:
                 return None
             node = principal.node

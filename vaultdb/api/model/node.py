@@ -28,6 +28,7 @@ from vaultdb.api.model.results import (
     ReadIndex,
     ReadResult,
     ReadValues,
+    Recheck,
     Versioned,
     WriteOutcome,
     WriteResult,
@@ -100,12 +101,14 @@ class KeyAccess(Protocol):
         *,
         queued: bool = False,
         by: str = "",
+        recheck: Recheck | None = None,
     ) -> None:
         """Execute commands in order, each atomically. `callback` is called once, after this method has returned, with
         the result or error of each.
 
         Commands of at most BATCH_BYTES_MAX in total (see `message_bytes`) share a proposal, so they are all committed
         or none is. With `queued`, they complete as soon as the leader has them. `by` is the name of the client's token.
+        `recheck` is called after each wait that precedes the proposal.
         """
         ...
 
@@ -177,6 +180,10 @@ class Node(KeyAccess, Administration, Protocol):
 
     def token_admin(self) -> TokenAdmin:
         """Return the operations on tokens and roles. Raises Unavailable if this node requires no tokens."""
+        ...
+
+    async def recheck_token(self, keys: Sequence[bytes]) -> None:
+        """Raise Rejected if the client's token has become invalid, or has lost the right to read one of `keys`."""
         ...
 
     async def status(self) -> Fields: ...
@@ -292,11 +299,15 @@ async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[byt
 
 
 def write_all(
-    node: KeyAccess, commands: Sequence[Command], idempotency_keys: IdempotencyKeys = None
+    node: KeyAccess,
+    commands: Sequence[Command],
+    idempotency_keys: IdempotencyKeys = None,
+    *,
+    recheck: Recheck | None = None,
 ) -> asyncio.Future[list[WriteOutcome]]:
     """Propose several commands, and return a future for the list of their results and errors."""
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
-    node.propose(commands, lambda outcomes: resolve(future, outcomes, None), idempotency_keys)
+    node.propose(commands, lambda outcomes: resolve(future, outcomes, None), idempotency_keys, recheck=recheck)
     return future
 
 

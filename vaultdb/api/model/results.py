@@ -135,5 +135,9 @@ OnValues = Callable[[ReadValues | None, Exception | None], None]
 
 WriteOutcome = WriteResult | VaultError
 """The outcome of one command."""
+Recheck = Callable[[Callable[[], None]], None]
+"""Decides whether a write that has waited is still proposed. If so, it calls its argument, and may first replace items
+in the list of commands by others for the same keys. If not, the write is dropped without a call of its callback.
+"""
 OnOutcomes = Callable[[list[WriteOutcome]], None]
 """Called with the outcomes of all commands, in their order."""

@@ -23,9 +23,8 @@ from vaultdb import limits
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node, UnrestrictedNode
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, Reply
+from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, NoGroup, Reply, TryAgain
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
-from vaultdb.api.resp.txn.commits import TRY_AGAIN
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
 from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.errors import Busy, Rejected, Unauthorized, Unavailable
@@ -66,7 +65,8 @@ class Waiter:
     ) -> None:
         self._has_hung_up = has_hung_up
         self.session = session
-        self.call = call._replace(execute=self._execute)
+        self.call = call._replace(execute=self._execute, is_withdrawn=self._is_withdrawn)
+        self._has_taken = False
         self.kind = _KINDS[command.group]
         self.blocked: Blocked | None = None
         """The result of the first try, if it has found nothing."""
@@ -97,7 +97,8 @@ class Waiter:
         self._wakeup.set()
 
     def end(self, reply: Reply = NULL_ARRAY) -> None:
-        self.final_reply = reply
+        if self.final_reply is not CANCELLED:
+            self.final_reply = reply
         self._wakeup.set()
 
     def writable(self, keys: list[bytes]) -> list[bytes]:
@@ -123,14 +124,24 @@ class Waiter:
         if login is not None and self._principal is not None and not login.authenticator.is_current(self._principal):
             raise Unauthorized("the token was revoked, expired or got different rights while the command was blocked")
 
-    def _execute(self, buffer: TxnBuffer) -> Reply:
-        """Run the handler. This is the last moment at which a try can be cancelled."""
-        blocked, arguments = self.blocked, list(self.call.request[1:])
+    def _has_ended(self) -> bool:
         if self._has_hung_up():
             self.end(CANCELLED)
-        is_plain_read = blocked is None and self.kind == _STREAM and b"BLOCK" not in map(bytes.upper, arguments)
-        if self.final_reply is not None and not is_plain_read:
-            return blocked or Blocked((), 0)
+        if self.final_reply is None:
+            return False
+        return self.kind != _STREAM or self.blocked is not None or b"BLOCK" in map(bytes.upper, self.call.request)
+
+    def _is_withdrawn(self) -> bool:
+        return self._has_taken and self._has_ended()
+
+    def _execute(self, buffer: TxnBuffer) -> Reply:
+        self._has_taken = False
+        reply = (self.blocked or Blocked((), 0)) if self._has_ended() else self._run_handler(buffer)
+        self._has_taken = type(reply) is not Blocked
+        return reply
+
+    def _run_handler(self, buffer: TxnBuffer) -> Reply:
+        blocked, arguments = self.blocked, list(self.call.request[1:])
         if blocked is None:
             return self._command.execute(arguments, buffer)
         self._check_cached_token()
@@ -140,10 +151,8 @@ class Waiter:
         buffer.skipped_keys = set(blocked.keys)
         try:
             return self._command.execute(blocked.arguments or arguments, buffer) if any(found) else blocked
-        except CommandError as error:
-            if str(error).startswith("NOGROUP"):
-                raise CommandError("NOGROUP the consumer group this client was blocked on no longer exists") from None
-            raise
+        except NoGroup:
+            raise NoGroup("NOGROUP the consumer group this client was blocked on no longer exists") from None
         finally:
             buffer.skipped_keys = ()
 
@@ -209,9 +218,7 @@ class BlockedClients:
                     await waiter.check_token()
                     if waiter.is_due and type(reply := await self._try(node, waiter)) is not Blocked:
                         return reply
-                except (Unavailable, Busy, CommandError) as error:
-                    if isinstance(error, CommandError) and not str(error).startswith(TRY_AGAIN):
-                        raise
+                except (Unavailable, Busy, TryAgain):
                     if waiter.is_due:
                         loop.call_later(_RETRY_S, waiter.wake)
                 # A waiter that has found nothing in its turn gives that turn up by registering again.

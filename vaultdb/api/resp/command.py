@@ -70,6 +70,10 @@ class RedisCommand:
     """Returns the keys, if their positions depend on the arguments. It must not raise, even for invalid arguments."""
     blocks: bool = False
     """Whether the handler may return Blocked."""
+    pops: bool = False
+    """Whether it takes elements that blocked clients may be waiting for."""
+    moves: bool = False
+    """Whether it adds the elements that it pops to another key."""
     is_queued: bool = True
     """Whether the command is queued after MULTI. EXEC, DISCARD and a few others are executed immediately."""
     runs_alone: bool = False
@@ -188,8 +192,9 @@ class KeyCommand(RedisCommand):
         if database and self.writes and self.is_for_collections:
             warn_if_shared(database)
         return CommandCall(
-            keys, self.writes, plan, execute, request, is_for_collections=self.is_for_collections, database=database
-        )
+            keys, self.writes, plan, execute, request, is_for_collections=self.is_for_collections, database=database,
+            pops=self.pops, moves=self.moves,
+        )  # fmt: skip
 
     def for_scripts(self) -> KeyCommand | None:
         return None if self.group == NATIVE_GROUP else self

@@ -25,7 +25,7 @@ from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.merging import PIPELINE_JOB
 from vaultdb.api.resp.monitor import Monitor
-from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, keys_of_gets
+from vaultdb.api.resp.parser import RequestTooLarge, RespParser, RespProtocolError, RespRequest, keys_of_gets
 from vaultdb.api.resp.pipeline import COMMANDS_MAX
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.notifier import Notifier
@@ -193,7 +193,7 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Go on executing the requests that have arrived, because a producer need not wait for its replies. Long and
-        blocking commands are stopped, and requests that only read are dropped.
+        blocking commands are stopped together with all later requests, and requests that only read are dropped.
         """
         dispatcher = self.dispatcher
         if isinstance(error, ConnectionError) and not (self._is_ending or self._has_tls):
@@ -340,9 +340,7 @@ class RedisConnection(asyncio.Protocol):
             self._unparsed.clear()
             self._protocol_error(str(malformed))
             login = self.dispatcher.session.login
-            if ("limit" in str(malformed) or "arguments" in str(malformed)) and (
-                login is None or login.principal is not None
-            ):
+            if isinstance(malformed, RequestTooLarge) and (login is None or login.principal is not None):
                 self._connections.unsupported.add(Refusal("", str(malformed), is_limit=True), self._load)
 
     def _parse_batch(self) -> None:

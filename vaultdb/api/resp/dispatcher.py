@@ -47,13 +47,13 @@ from vaultdb.api.resp.replies import (
     status_of,
 )
 from vaultdb.api.resp.session import RedisSession
-from vaultdb.api.resp.txn.attempt import TxnResult
+from vaultdb.api.resp.txn.attempt import TxnOutcome, TxnResult
 from vaultdb.api.resp.txn.batches import MergeLimit, may_succeed_in_parts
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.pages import TransactionNeeded
 from vaultdb.api.resp.unsupported import unknown_command
 from vaultdb.api.resp.writer import RespWriter
-from vaultdb.errors import Forbidden, Rejected, Unavailable
+from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized, Unavailable
 from vaultdb.kv import commands
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import monotonic_ns
@@ -235,6 +235,7 @@ class CommandDispatcher:
                 session.has_queue_error = True
             is_unknown = request[0].upper() not in COMMANDS
             batch.add_reply(failure_reply(command, unknown_command(request[0], str(error)) if is_unknown else error))
+            self._stop_if_abandoned(batch.replies[-1])
         return True
 
     def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
@@ -298,7 +299,7 @@ class CommandDispatcher:
         except Exception as error:  # noqa: BLE001  it is passed to the client
             callback(error)
 
-    def _on_transaction_done(self, calls: list[CommandCall], outcome: TxnResult | Exception) -> None:
+    def _on_transaction_done(self, calls: list[CommandCall], outcome: TxnOutcome) -> None:
         if isinstance(outcome, TxnResult):
             assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._merge_limit.on_success()
@@ -312,6 +313,7 @@ class CommandDispatcher:
             self._requeued += len(calls) if self._monitors else 0
             self._resume()
         else:
+            assert isinstance(outcome, Exception), "internal error: a single command was split"
             self._finish([failure_reply(None, outcome)] * len(calls))
 
     async def _run_blocking(self, node: Node, waiter: Waiter) -> None:
@@ -398,6 +400,9 @@ class CommandDispatcher:
         else:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
+                self._stop_if_abandoned(reply)
+            if session.has_quit:
+                self.waiting.clear()
             if self._node is not None:
                 self._unsupported.observe(replies, repeat(self._first_request), self._load)
             for position, reply in enumerate(sent):
@@ -405,6 +410,19 @@ class CommandDispatcher:
                     data = b"".join([encode(earlier, protocol) for earlier in sent[:position]])
                     break
         self._send(data)
+
+    def _stop_if_abandoned(self, reply: Reply) -> None:
+        """Execute nothing more if the client has left, and this node has given up a request that Redis would have
+        executed. Later requests may rely on it, as the deletion of a key relies on its copy.
+        """
+        status = status_of(reply)
+        is_given_up = (
+            status >= Busy.http_status
+            or (status == Unauthorized.http_status and self._node is not None)
+            or (type(reply) is RefusalReply and any(refusal.is_limit for refusal in reply.refusals))
+        )
+        if is_given_up and (self.session.has_left or self._has_hung_up()):
+            self.session.has_quit = True
 
     def _close_instead_of(self, reply: Reply) -> bool:
         """End the connection instead of sending CLUSTERDOWN, if Sentinel clients use this node. Programs such as Celery
@@ -514,7 +532,7 @@ class CommandDispatcher:
         """
         login, count = self.session.login, len(keys)
         self.latest_request = _GET_REQUEST
-        node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
+        node = self._node if login is None else None if login.principal is None else login.principal.node
         if node is None:
             return False
         if count > STEP_COMMANDS:
@@ -524,8 +542,10 @@ class CommandDispatcher:
                 self.waiting += ([b"GET", key] for key in keys)
                 self.dispatch()
                 return True
-        values = node.read_cached(keys, level)
+        values = node.read_cached(keys, level)  # This also checks the token.
         if values is None:
+            if login is not None and not (login.authenticator.is_fresh and login.authorized_node() is node):
+                return False
             self.waiting += ([b"GET", key] for key in keys)
             self._first_request, self._started_ns = self.waiting[0], monotonic_ns()
             self.is_in_flight, self._gets_in_flight = True, count
@@ -608,7 +628,7 @@ class CommandDispatcher:
                 command = in_database(command.name, self.session.database)
             arguments = request[1:] if login is None else login.scope_arguments(command.name, request[1:])
             plan = None if command.plan is None else command.plan(arguments)
-            if isinstance(plan, WritePlan):
+            if isinstance(plan, WritePlan) and plan.replan is None:
                 idempotency_keys = None if plan.idempotency_key is None else (plan.idempotency_key,)
                 node.propose((plan.command,), partial(self._on_outcome, command, plan), idempotency_keys)
             elif plan is None and isinstance(command, KeyCommand):

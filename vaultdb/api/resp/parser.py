@@ -47,6 +47,10 @@ class RespProtocolError(Exception):
     """The input is malformed, and nothing after it can be parsed. The message is the one that Redis uses."""
 
 
+class RequestTooLarge(RespProtocolError):
+    """A request that Redis would accept exceeds one of our limits."""
+
+
 class RespParser:
     """The incremental request parser of one connection."""
 
@@ -98,11 +102,11 @@ class RespParser:
                 return begin + taken
             if not self._hiredis.has_data():  # so this is a real header, not part of a value
                 limit = f"a command can have at most {limits.REDIS_ARGUMENTS_MAX} arguments"
-                raise RespProtocolError(f"invalid multibulk length: {limit}")
+                raise RequestTooLarge(f"invalid multibulk length: {limit}")
             begin, large = large, normalized.find(_LARGE_HEADER, large + 1, end)
         begin += self._parse(data[begin:end], requests)
         if self._unfinished_bytes > limits.REDIS_REQUEST_BYTES_MAX:
-            raise RespProtocolError(f"the command exceeds the limit of {limits.REDIS_REQUEST_BYTES_MAX} bytes")
+            raise RequestTooLarge(f"the command exceeds the limit of {limits.REDIS_REQUEST_BYTES_MAX} bytes")
         return begin
 
     def _parse(self, data: bytes, requests: MutableSequence[RespRequest]) -> int:

@@ -22,7 +22,7 @@ from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand
-from vaultdb.api.resp.plans import CommandPlan, ReadPlan
+from vaultdb.api.resp.plans import CommandPlan, ReadPlan, WritePlan
 from vaultdb.api.resp.replies import CommandError, RefusalReply, Reply, error_reply, reply_bytes
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Forbidden, Unavailable, Unknown, VaultError
@@ -117,9 +117,16 @@ class PipelineBatch:
         if self.writes:
             plans = [plan for _, _, plan in self.writes]
             idempotency_keys = [plan.idempotency_key for plan in plans] if self._has_idempotency_keys else None
-            node.propose([plan.command for plan in plans], self._on_outcomes, idempotency_keys)
+            proposed = [plan.command for plan in plans]
+            node.propose(proposed, self._on_outcomes, idempotency_keys, recheck=partial(self._replan, proposed))
         else:
             self._begin_reads(0)
+
+    def _replan(self, proposed: list[commands.Command], proceed: Callable[[], None]) -> None:
+        for at, (position, command, plan) in enumerate(self.writes):
+            if isinstance(plan, WritePlan) and plan.replan is not None and (fresh := plan.replan()) is not None:
+                self.writes[at], proposed[at] = (position, command, fresh), fresh.command
+        proceed()
 
     def _on_outcomes(self, outcomes: list[WriteOutcome]) -> None:
         for (position, command, plan), outcome in zip(self.writes, outcomes, strict=True):

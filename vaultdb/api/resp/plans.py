@@ -60,6 +60,8 @@ class WritePlan(NamedTuple):
     """If set, the command is executed only once, however often it is sent."""
     identity: commands.Command | None = None
     """If set, this is compared in place of `command` to recognize a retry, which may span a rolling upgrade."""
+    replan: Callable[[], WritePlan | None] | None = None
+    """If `command` depends on the time of day, this plans it again after a wait."""
 
     @property
     def conditions(self) -> list[commands.Compare]:

@@ -85,6 +85,14 @@ class LimitExceeded(CommandError):
     """A command that Redis would execute has exceeded one of our limits. Its whole transaction fails."""
 
 
+class TryAgain(CommandError):
+    """The cause may not recur on a retry. The message begins with TRYAGAIN."""
+
+
+class NoGroup(CommandError):
+    """A stream or its consumer group does not exist. The message begins with NOGROUP."""
+
+
 class Unsupported(CommandError):
     """Redis would execute the command, but we never do. The message gives the reason, and any remedy."""
 

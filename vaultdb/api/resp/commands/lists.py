@@ -236,7 +236,8 @@ def _lpos(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 _read = partial(KeyCommand, group="list")
 _write = partial(_read, writes=True)
-_block = partial(_write, blocks=True)
+_popping = partial(_write, pops=True)
+_block = partial(_popping, blocks=True)
 _END = "(LEFT | RIGHT)"
 
 COMMANDS = (
@@ -244,18 +245,20 @@ COMMANDS = (
     _write("rpush key element+", "Append elements", partial(_push, at_end=True)),
     _write("lpushx key element+", "Prepend elements if the list exists", partial(_push, at_end=False, creates=False)),
     _write("rpushx key element+", "Append elements if the list exists", partial(_push, at_end=True, creates=False)),
-    _write("lpop key [count]", "Pop the first elements", partial(_pop, at_end=False)),
-    _write("rpop key [count]", "Pop the last elements", partial(_pop, at_end=True)),
+    _popping("lpop key [count]", "Pop the first elements", partial(_pop, at_end=False)),
+    _popping("rpop key [count]", "Pop the last elements", partial(_pop, at_end=True)),
     _block("blpop key+ timeout", "Pop the first element, or wait for one", partial(_blocking_pop, at_end=False)),
     _block("brpop key+ timeout", "Pop the last element, or wait for one", partial(_blocking_pop, at_end=True)),
-    _write(f"lmpop numkeys key+ {_END} [COUNT count]", "Pop from the first list that exists",
+    _popping(f"lmpop numkeys key+ {_END} [COUNT count]", "Pop from the first list that exists",
         _lmpop, find_keys=counted_keys),
     _block(f"blmpop timeout numkeys key+ {_END} [COUNT count]", "Pop from the first list that exists, or wait for one",
         _blmpop, find_keys=lambda arguments: counted_keys(arguments[1:])),
-    _write(f"lmove source destination {_END} {_END}", "Move an element to another list", _lmove),
-    _block(f"blmove source destination {_END} {_END} timeout", "Move an element, or wait for one", _lmove),
-    _write("rpoplpush source destination", "Move the last element to the front of another list", _rpoplpush),
-    _block("brpoplpush source destination timeout", "Move the last element, or wait for one", _rpoplpush),
+    _popping(f"lmove source destination {_END} {_END}", "Move an element to another list", _lmove, moves=True),
+    _block(f"blmove source destination {_END} {_END} timeout", "Move an element, or wait for one", _lmove, moves=True),
+    _popping("rpoplpush source destination", "Move the last element to the front of another list",
+        _rpoplpush, moves=True),
+    _block("brpoplpush source destination timeout", "Move the last element, or wait for one",
+        _rpoplpush, moves=True),
     _read("llen key", "Count the elements", lambda buffer, arguments: len(_open(buffer, arguments[0])[1])),
     _read("lindex key index", "Get an element by its index", _lindex),
     _read("lrange key start stop", "Get a range of elements", _lrange),

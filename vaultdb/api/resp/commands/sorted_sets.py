@@ -165,7 +165,8 @@ def _zscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 _read = partial(KeyCommand, group="sorted-set")
 _write = partial(_read, writes=True)
-_block = partial(_write, blocks=True)
+_popping = partial(_write, pops=True)
+_block = partial(_popping, blocks=True)
 
 COMMANDS = (
     _write("zadd key [NX | XX] [GT | LT] [CH] [INCR] (score member)+", "Add members, or change their scores", _zadd),
@@ -177,11 +178,11 @@ COMMANDS = (
     _read("zrank key member [WITHSCORE]", "Get a member's rank, counted from the lowest score", _zrank),
     _read("zrevrank key member [WITHSCORE]", "Get a member's rank, counted from the highest score",
         partial(_zrank, reverse=True)),
-    _write("zpopmin key [count]", "Pop the members with the lowest scores", partial(_zpop, highest=False)),
-    _write("zpopmax key [count]", "Pop the members with the highest scores", partial(_zpop, highest=True)),
+    _popping("zpopmin key [count]", "Pop the members with the lowest scores", partial(_zpop, highest=False)),
+    _popping("zpopmax key [count]", "Pop the members with the highest scores", partial(_zpop, highest=True)),
     _block("bzpopmin key+ timeout", "Pop the lowest member, or wait for one", partial(_bzpop, highest=False)),
     _block("bzpopmax key+ timeout", "Pop the highest member, or wait for one", partial(_bzpop, highest=True)),
-    _write("zmpop numkeys key+ (MIN | MAX) [COUNT count]", "Pop from the first sorted set that exists",
+    _popping("zmpop numkeys key+ (MIN | MAX) [COUNT count]", "Pop from the first sorted set that exists",
         _zmpop, find_keys=counted_keys),
     _block("bzmpop timeout numkeys key+ (MIN | MAX) [COUNT count]",
         "Pop from the first sorted set that exists, or wait for one",

@@ -9,7 +9,7 @@ from vaultdb.api.resp.arguments import Arguments, Options, parse_integer, shown
 from vaultdb.api.resp.command import KeyCommand, KeyHandler, Subcommands
 from vaultdb.api.resp.datatypes.access import paced
 from vaultdb.api.resp.datatypes.stream import Group, Stream, format_id, parse_id, parse_position
-from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, CommandError, Reply, ReplyLimit, simple_string
+from vaultdb.api.resp.replies import NO_SUCH_KEY, OK, CommandError, NoGroup, Reply, ReplyLimit, simple_string
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.pages import LEAF_BYTES_MAX
 
@@ -29,7 +29,7 @@ def _stream(buffer: TxnBuffer, key: bytes, error_message: str = _KEY_REQUIRED) -
 
 def _group(stream: Stream, name: bytes) -> Group:
     if (group := stream.group(name)) is None:
-        raise CommandError(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(stream.key)}'")
+        raise NoGroup(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(stream.key)}'")
     return group
 
 

@@ -112,7 +112,7 @@ def _with_marks(plan: WritePlan) -> WritePlan:
     """Return a plan that marks the values which resemble a hash as strings. It must have at least one."""
     command: Any = plan.command
     if command[commands.KIND_FIELD] == commands.PUT and len(command[1]) == 2:
-        return WritePlan((*command, STRING_MARK), plan.make_reply, identity=command)
+        return WritePlan((*command, STRING_MARK), plan.make_reply, identity=command, replan=plan.replan)
     then = plan.operations()
     for position, operation in enumerate(then):
         match operation:
@@ -130,14 +130,15 @@ def _plan_set_with_options(arguments: Arguments, command: str) -> WritePlan | No
     if expiry == b"KEEPTTL":
         return None
     ttl_ms = lifetime_ms(command, expiry, time, wall_ms()) if expiry else 0
+    replan = partial(_plan_set, arguments, command) if expiry in (b"EXAT", b"PXAT") else None
     if not condition and not returns_previous and ttl_ms > 0:
-        return WritePlan((commands.PUT, [key, value], ttl_ms, 0), lambda _: OK)
+        return WritePlan((commands.PUT, [key, value], ttl_ms, 0), lambda _: OK, replan=replan)
     compares = [commands.compare_exists(key, condition == b"XX")] if condition else []
     put = put_operation(key, value, ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
     if returns_previous:
         get = commands.op_get(key)
-        return _plan_exchange(key, commands.txn(compares, [get, put], [get]))
-    return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None)
+        return _plan_exchange(key, commands.txn(compares, [get, put], [get]))._replace(replan=replan)
+    return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None, replan=replan)
 
 
 def _plan_exchange(key: bytes, exchange: commands.Txn) -> WritePlan:

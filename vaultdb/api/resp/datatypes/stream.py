@@ -30,7 +30,7 @@ from vaultdb.api.resp.datatypes.access import (
     open_collection,
     read_items,
 )
-from vaultdb.api.resp.replies import CommandError, LimitExceeded, Reply, ReplyLimit
+from vaultdb.api.resp.replies import CommandError, LimitExceeded, NoGroup, Reply, ReplyLimit
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
 from vaultdb.kv.commands import INTEGER_MAX, end_of_prefix
@@ -274,5 +274,5 @@ class Group:
 def open_group(buffer: TxnBuffer, key: bytes, name: bytes, context: str = "") -> Group:
     """Return a group that must exist. `context` ends the error message."""
     if (group := Stream(buffer, key).group(name)) is None:
-        raise CommandError(f"NOGROUP No such key '{shown(key)}' or consumer group '{shown(name)}'{context}")
+        raise NoGroup(f"NOGROUP No such key '{shown(key)}' or consumer group '{shown(name)}'{context}")
     return group

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.txn.attempt import KeysHeld, MustSplit
 from vaultdb.api.resp.txn.buffer import CommandCall
-from vaultdb.errors import Busy, Rejected, TooMuchAtOnce, Unavailable
+from vaultdb.errors import Busy, Rejected, TooMuchAtOnce, Unauthorized, Unavailable
 
 
 class MergeLimit:
@@ -32,9 +33,9 @@ class MergeLimit:
 
 def may_succeed_in_parts(outcome: object) -> bool:
     """Return whether merged commands did nothing, for a reason that may lie in their number or in only one of them."""
-    if isinstance(outcome, Unavailable | Busy):
+    if isinstance(outcome, Unavailable | Busy | Unauthorized):
         return isinstance(outcome, TooMuchAtOnce)
-    return isinstance(outcome, Rejected | CommandError)
+    return isinstance(outcome, Rejected | CommandError | MustSplit | KeysHeld)
 
 
 def overtakes_waiter(calls: Sequence[CommandCall], awaited_keys: frozenset[bytes]) -> bool:
@@ -42,9 +43,8 @@ def overtakes_waiter(calls: Sequence[CommandCall], awaited_keys: frozenset[bytes
     filled: set[bytes] = set()
     for call in calls:
         if call.writes and (keys := awaited_keys.intersection(call.keys)):
-            name = call.request[0]
-            if (b"pop" in name or b"move" in name) and not filled.isdisjoint(keys):
+            if call.pops and not filled.isdisjoint(keys):
                 return True
-            if b"push" in name or b"pop" not in name:
+            if call.moves or not call.pops:
                 filled |= keys
     return False

@@ -73,7 +73,9 @@ class Execution:
                 self._permits.medium.release()
 
     async def fetch(self, addresses: Sequence[bytes], cached: list[bytes | None] | None = None) -> list[bytes]:
-        """Return the stored pages at some leading addresses. Raises CollectionChanged, CommandError or Rejected."""
+        """Return the stored pages at some leading addresses. Raises CollectionChanged, NeedsPermit, CommandError or
+        Rejected.
+        """
         pages = cached or self.reader.cached(addresses)
         missing = [at for at, page in enumerate(pages) if page is None]
         for at, page in zip(missing, await self.reader.fetch([addresses[at] for at in missing]), strict=False):
@@ -97,7 +99,7 @@ class Execution:
         self._fetched_bytes += sum(map(len, pages))
         return pages
 
-    def _refusal(self) -> CommandError | None:
+    def _refusal(self) -> NeedsPermit | LimitExceeded | None:
         """Return the reason why no more pages may be fetched. A write keeps those that it changes in memory."""
         if self._fetched_bytes > SHORT_BYTES and self._attempt.permit is None:
             return NeedsPermit()

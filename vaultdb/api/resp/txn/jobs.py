@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
+from vaultdb.api.resp.replies import CommandError, LimitExceeded, TryAgain
 from vaultdb.kv import commands
 from vaultdb.versions import FIRST
 
@@ -52,7 +53,7 @@ class ScriptJob(NamedTuple):
     pages: Sequence[bytes] = ()
     """The pages that a waiting job has asked for, or at least the first one."""
     looks_ahead: bool = False
-    """Whether a waiting job may skip the next commands that lack pages (scripts/look_ahead.py)."""
+    """Whether a waiting job may skip the next commands that lack pages (lua/look_ahead.py)."""
     guesses: bool = False
     """Whether a waiting job must guess instead (scripts/fetcher.py)."""
     hash_bytes_max: int = limits.VALUE_BYTES_MAX
@@ -87,6 +88,10 @@ class JobRefused(NamedTuple):
 
     reason: str
     """The error message, which begins with a Redis error code."""
+    is_temporary: bool = False
+
+    def error(self) -> CommandError:
+        return (TryAgain if self.is_temporary else LimitExceeded)(self.reason)
 
 
 class RunnerExit(NamedTuple):

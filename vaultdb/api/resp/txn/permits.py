@@ -6,7 +6,8 @@ An execution has one of three sizes, which shows only while it runs:
     medium   continues only in one of MEDIUM_MAX slots, and stays within `short_ms` and SHORT_BYTES
     long     is aborted with NeedsPermit, leaves the queues of its keys, and starts again under a *permit*
 
-A permit lasts until the transaction ends. It has a deadline, and is withdrawn if the client has disconnected.
+A permit lasts until the transaction ends. It has a deadline, and is withdrawn if the client has disconnected or
+its token has become invalid.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from vaultdb import limits
-from vaultdb.api.resp.replies import CommandError, LimitExceeded
+from vaultdb.api.resp.replies import LimitExceeded, TryAgain
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns
 
 _T = TypeVar("_T")
@@ -36,8 +37,8 @@ def short_ms(calls: int) -> int:
     return SHORT_MS + min(calls, 2 * SHORT_MS)
 
 
-class NeedsPermit(CommandError):
-    """An execution was aborted because it is long. No client sees this error."""
+class NeedsPermit(Exception):
+    """An execution was aborted because it is long."""
 
 
 class Permits:
@@ -73,23 +74,26 @@ class Permit:
         while self._acquired:
             self._acquired.pop().release()
 
-    async def govern(self, work: Awaitable[_T]) -> _T:
-        """Await work that changes no key. Cancel it, and raise CommandError, if the permit is withdrawn."""
+    def check(self, *, has_waited: bool) -> None:
+        """Raise CommandError if the permit is withdrawn. A disconnection counts only after a noticeable wait."""
+        if 0 < self._deadline_ns < monotonic_ns():
+            raise LimitExceeded(
+                f"ERR the request was stopped at the limit of {limits.LARGE_TXN_MS_MAX // 1_000} s, and changed"
+                " nothing; split it into smaller ones"
+            )
+        if has_waited and self._has_client_left():
+            raise TryAgain("TRYAGAIN the request was stopped because its client disconnected; it changed nothing")
+
+    async def govern(self, work: Awaitable[_T], recheck_token: Callable[[], Awaitable[None]]) -> _T:
+        """Await work that changes no key. Cancel it, and raise CommandError or Rejected, if the permit is withdrawn."""
         task = asyncio.ensure_future(work)
         try:
             while True:
                 await asyncio.wait((task,), timeout=_CHECK_S)
-                if 0 < self._deadline_ns < monotonic_ns():
-                    raise LimitExceeded(
-                        f"ERR the request was stopped at the limit of {limits.LARGE_TXN_MS_MAX // 1_000} s, and changed"
-                        " nothing; split it into smaller ones"
-                    )
+                await recheck_token()
+                self.check(has_waited=not task.done())
                 if task.done():
                     return task.result()
-                if self._has_client_left():
-                    raise CommandError(
-                        "TRYAGAIN the request was stopped because its client disconnected; it changed nothing"
-                    )
         finally:
             task.cancel()
             task.add_done_callback(lambda _: task.cancelled() or task.exception())

@@ -3,5 +3,4 @@
 store.py            stores the sources in the cluster, for EVALSHA
 process_client.py   starts the script process, and sends it jobs (txn/jobs.py)
 fetcher.py          supplies the keys and pages that a running script asks for
-look_ahead.py       finds out which pages it will ask for
 """

@@ -3,7 +3,7 @@
 Each undeclared key costs a round trip. After some of them, the script therefore *guesses*: it treats further keys as
 missing, and runs on only to collect their names. They are then read together for the next run, which may make four
 times as many round trips. A script with N such keys thus needs one more run, or O(log N) if each value names the
-next key. A script that fetches many single pages is told to look ahead in a similar way (look_ahead.py).
+next key. A script that fetches many single pages is told to look ahead in a similar way (lua/look_ahead.py).
 """
 
 from __future__ import annotations
@@ -48,20 +48,18 @@ class ScriptFetcher:
         if missing.pages:
             pages, is_single = await self._execution.fetch(missing.pages), len(missing.pages) == 1
             self._single_pages += is_single
-            looks_ahead = is_single and attempt.may_prefetch and self._single_pages in _LOOK_AHEAD_AFTER
-            attempt.has_prefetched |= looks_ahead
+            looks_ahead = is_single and self._single_pages in _LOOK_AHEAD_AFTER and attempt.begin_prefetching()
             return EMPTY_JOB._replace(pages=pages, looks_ahead=looks_ahead)
         await resolve(attempt, missing, self._count_subscribers)
-        attempt.is_mixed |= bool(missing.keys)
         self._fetches_left -= bool(missing.keys)
         if missing.keys and self._fetches_left < 0:
-            attempt.guesses += 1
+            attempt.begin_guessing()
             return EMPTY_JOB._replace(guesses=True)
         keys, found = _with_read_ahead(attempt, missing.keys), {}
         if keys:
             parts = await read_parts(attempt.transaction.node, keys, STALE, SHORT_BYTES)
             found = dict(zip(keys, [one for part in parts for one in part.found], strict=False))
-            attempt.found |= found
+        attempt.add_values(found, are_newer=bool(missing.keys))
         listed = {pattern: attempt.listed[pattern] for pattern in missing.patterns}
         self._listed_bytes += sum(map(reply_bytes, listed.values()))
         if self._listed_bytes > limits.LARGE_TXN_BYTES_MAX:
@@ -80,7 +78,7 @@ async def resolve(attempt: TxnAttempt, missing: MissingData, count_subscribers: 
         for key in missing.keys:
             transaction.rights.check_read(key)
     if missing.time:
-        attempt.log_ms = await transaction.node.log_time_ms()
+        await attempt.fetch_log_time()
     for pattern in missing.patterns:
         attempt.listed[pattern] = await list_for_script(transaction.node, pattern, transaction.level)
     attempt.subscribers.update((channel, count_subscribers(channel)) for channel in missing.channels)

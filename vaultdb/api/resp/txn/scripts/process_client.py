@@ -53,7 +53,7 @@ def _report_failure(error: OSError) -> JobRefused:
     """Log that the script process cannot be started, and return the outcome of the jobs that needed it."""
     reason = f"TRYAGAIN this node cannot start its script process: {error.strerror or error}"
     logger("api.scripts").error("scripts cannot run", reason=reason)
-    return JobRefused(reason)
+    return JobRefused(reason, is_temporary=True)
 
 
 class _JobBatch:
@@ -104,7 +104,7 @@ class ScriptProcess:
         """Compile a script without running it. Raises CommandError if it or its flags are invalid."""
         (outcome,) = await self.execute([EMPTY_JOB._replace(requests=[[CHECK, source]])])
         if isinstance(outcome, JobRefused):
-            raise CommandError(outcome.reason)
+            raise outcome.error()
         assert isinstance(outcome, JobDone), "internal error: a script requested keys while being compiled"
         if outcome.replies != [OK]:
             raise CommandError(outcome.replies[0][1:-2].decode(errors="replace"))
@@ -240,7 +240,8 @@ class _RunnerSlot:
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         if len(self._pending) + len(jobs) > _WAITING_MAX:
-            return [JobRefused(f"TRYAGAIN the limit of {_WAITING_MAX} waiting scripts has been reached")] * len(jobs)
+            reason = f"TRYAGAIN the limit of {_WAITING_MAX} waiting scripts has been reached"
+            return [JobRefused(reason, is_temporary=True)] * len(jobs)
         batch, packed = _JobBatch(len(jobs)), packer()
         jobs_packed = [packed(job) for job in jobs]
         for index, packed_job in enumerate(jobs_packed):

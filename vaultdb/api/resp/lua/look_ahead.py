@@ -1,4 +1,4 @@
-"""Finds out which pages a script will need, so that they can be fetched together. It runs in the script process.
+"""Finds out which pages a script will need, so that they can be fetched together.
 
 A script reveals its commands one at a time. While it *looks ahead*, a command that lacks a page is skipped: it is
 noted, and answered as if its keys were missing. The outcome of that run is discarded. The pages of the skipped commands
