@@ -226,6 +226,12 @@ def test_libraries_have_one_home(library: str) -> None:
             assert not is_within(name, library) or name_of(path) in ONLY_IN[library], f"{path}:{line} imports {name}"
 
 
+def test_transactions_do_not_import_the_script_process() -> None:
+    for path in sources("vaultdb/api/resp/txn"):
+        for line, name in imports_of(path):
+            assert not is_within(name, "vaultdb.api.resp.lua"), f"{path}:{line} imports {name}"
+
+
 def test_the_rules_have_no_cycle() -> None:
     graph = {part: {part_of(name) for name in allowed - {"Client"}} for part, allowed in ALLOWED.items()}
     assert set(graphlib.TopologicalSorter(graph).static_order()) == set(ALLOWED)

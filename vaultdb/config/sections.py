@@ -220,8 +220,9 @@ class StorageSettings:
 @dataclass(frozen=True, config=STRICT)
 class ApiSettings:
     request_timeout_ms: Ms = 5_000
-    """Every request receives a response within this time, even if its outcome is still unknown. The time for which the
-    node is applying a large Redis transaction does not count.
+    """Each read or commit ends within this time, even if its outcome is still unknown. A request can take longer if it
+    needs several, or waits for other requests: up to 30 s for a held key, and a long Redis request may run for 120 s.
+    The time for which the node is applying a large Redis transaction does not count.
     """
     leader_wait_ms: Ms = 1_500
     """How long a request waits for a leader before it fails with 503."""

@@ -14,6 +14,7 @@ from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import IdempotencyMismatch, InsufficientStorage, Unavailable, Unknown
 from vaultdb.kv import commands as c
 from vaultdb.kv import rows
+from vaultdb.kv.failures import TOO_MUCH_AT_ONCE
 from vaultdb.versions import NEWEST
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
@@ -99,3 +100,17 @@ async def test_a_lost_piece_is_sent_again_or_changes_nothing(node: ScriptedNode)
         await serve(node, replica)
         assert [*map(type, await pending)] == [expected] * 2
         assert len(replica.store.data) == (10 if expected is WriteResult else 0)
+
+
+@scripted
+async def test_a_write_that_found_no_room_in_its_entry_is_rechecked_before_it_is_repeated(node: ScriptedNode) -> None:
+    replica, checks, outcomes = Node(in_use=NEWEST), [], []
+    node.gateway.propose([c.put([(b"a", b"1")])], outcomes.extend, recheck=checks.append)
+    await turn()
+    ((number, _),) = unpack(node.consensus.sent.pop().payload)
+    node.storage.send(ipc.Results, [[number, ipc.FAILED, 0, 0, [TOO_MUCH_AT_ONCE, "no room", {}]]])
+    await turn()
+    assert not node.consensus.sent
+    checks.pop()()
+    await serve(node, replica)
+    assert [outcome.revision for outcome in outcomes] == [1]

@@ -255,7 +255,8 @@ class RedisConnection(asyncio.Protocol):
         if not self._is_read_paused or self.transport.is_closing():
             return False
         poll = select.poll()
-        poll.register(self.transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
+        if (socket := self.transport.get_extra_info("socket")) is not None:
+            poll.register(socket.fileno(), select.POLLRDHUP)
         return bool(poll.poll(0))
 
     def pause_writing(self) -> None:

@@ -1,0 +1,229 @@
+"""What was true when a request arrived is checked again after it has waited (docs/internals/waiting.md)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.api.auth.fixed_tokens import FixedTokens
+from tests.api.conversation import encode_request, turns, until
+from tests.api.node import LoopNode
+from tests.api.resp import test_progress
+from tests.api.resp.client import PatientClient
+from tests.api.resp.test_progress import Stalls
+from tests.api.served_node import ServedNode, with_ports
+from vaultdb import limits
+from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.rights import ALL_RIGHTS
+from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.model.holds import hash_held_keys
+from vaultdb.api.model.levels import STALE
+from vaultdb.api.model.node import write, write_all
+from vaultdb.api.model.token_requests import RoleSpec
+from vaultdb.api.resp.txn import attempt
+from vaultdb.errors import BrokenInvariant, Busy, Unauthorized, Unavailable, Unknown
+from vaultdb.kv import commands
+
+stalls = test_progress.stalls
+
+
+@asynccontextmanager
+async def held(node: LoopNode, key: bytes) -> AsyncIterator[None]:
+    """Hold a key, as a transaction of another node would."""
+    node.gate.on_notice(0, [[[9, 1, limits.HOLD_MS_MAX, hash_held_keys([key]), b"", []]], None])
+    yield
+    node.gate.on_notice(0, [[[9, 1, 0, b"", b"", []]], None])
+
+
+@asynccontextmanager
+async def delayed(client: Any, key: bytes, *requests: Any) -> AsyncIterator[None]:
+    """Send requests, and keep their first write at the gate for the time of the block."""
+    node = client.node
+    node.messages.clear()
+    node.is_paused = True
+    client.send(*requests)
+    await until(lambda: any(kind == "write" for kind, _ in node.messages) or node.release())
+    async with held(node, key):
+        node.is_paused = False
+        node.release()
+        yield
+
+
+# The connection.
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_nothing_is_executed_after_a_cancelled_long_request(stalls: Stalls, is_reset: bool) -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        client.send(("SADD", "source", 1), ("SUNIONSTORE", "copy", "source", "slow"), ("DEL", "source"))
+        await until(lambda: stalls.running)
+        client.protocol.connection_lost(None) if is_reset else client.protocol.eof_received()
+        await client.replies()
+        assert await PatientClient(client.node).ask(("EXISTS", "source"), ("EXISTS", "copy")) == [1, 0]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+@pytest.mark.parametrize("error", [Busy("busy"), Unavailable("no leader"), Unknown("timed out"), None])
+def test_only_an_abandoned_pipeline_ends_at_a_failure_of_the_node(error: Any, has_left: bool) -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        client.node.refusal = error
+        client.send(("SET", "a", "text"), ("INCR", "a"), ("RPUSH", "later", 1))
+        client.node.refusal = None
+        if has_left:
+            client.protocol.connection_lost(None)
+        await client.replies()
+        assert await PatientClient(client.node).ask(("LLEN", "later")) == [0 if has_left and error else 1]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+@pytest.mark.parametrize("pop", [("BLPOP", "q", 0), ("BLMOVE", "q", "mine", "LEFT", "LEFT", 0)])
+def test_a_delayed_pop_is_proposed_only_for_a_connected_client(pop: Any, has_left: bool) -> None:
+    async def scenario() -> None:
+        worker = PatientClient()
+        await worker.ask(("RPUSH", "q", "job"))
+        async with delayed(worker, b"q", pop, ("SET", "done", 1)):
+            if has_left:
+                worker.protocol.connection_lost(None)
+        await worker.replies()
+        assert await PatientClient(worker.node).ask(("LLEN", "q"), ("EXISTS", "done")) == [has_left, not has_left]
+        await until(lambda: not worker.node.gate.turn_listeners)
+
+    asyncio.run(scenario())
+
+
+# The time.
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize(
+    "lines", ["SET a 1 EXAT 100", "SET a 1 XX GET PXAT 100000", "MULTI; SET a 1 EXAT 100; EXEC", "EXPIREAT a 100"]
+)
+def test_a_wait_does_not_postpone_an_absolute_expiry(monkeypatch: pytest.MonkeyPatch, lines: str) -> None:
+    clock = Mock(return_value=10_000)
+    monkeypatch.setattr("vaultdb.api.resp.commands.strings.wall_ms", clock)
+    monkeypatch.setattr(attempt, "wall_ms", clock)
+    monkeypatch.setattr(attempt, "monotonic_ns", lambda: clock() * 1_000_000)
+
+    async def scenario() -> None:
+        client = PatientClient()
+        await client.ask(("SET", "a", 0))
+        async with delayed(client, b"a", *map(str.split, lines.split(";"))):
+            clock.return_value = 30_000
+        await client.replies()
+        assert await client.ask(("TTL", "a")) == [70]
+
+    asyncio.run(scenario())
+
+
+# The token.
+
+
+@pytest.mark.parametrize("lines", ["SET a 1", "HSET a f 1", "MULTI; SET a 1; EXEC"])
+def test_a_delayed_write_of_a_revoked_token_is_refused(lines: str) -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.create("desk")
+        client = await node.redis("desk", PatientClient)
+        async with delayed(client, b"a", *map(str.split, lines.split(";"))):
+            await node.root.revoke_token("desk")
+        assert (await client.replies())[-1].startswith("-NOAUTH")
+        assert (await node.read(b"a", level=STALE)).value is None
+
+    with_ports(scenario)
+
+
+@pytest.mark.parametrize(("prefix", "status", "value"), [("a", 200, b"1"), ("b", 401, None)])
+def test_a_delayed_write_needs_the_new_rights_of_its_role(prefix: str, status: int, value: bytes | None) -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.root.set_role("trader", RoleSpec(write=[""]))
+        await node.create("desk", role="trader")
+        async with held(node, b"a"):
+            reply = asyncio.ensure_future(node.ask("PUT /key/a", node.secrets["desk"], b"1"))
+            await until(lambda: "desk" in node.authors)
+            await node.root.set_role("trader", RoleSpec(write=[prefix]))
+        assert ((await reply).status, (await node.read(b"a", level=STALE)).value) == (status, value)
+
+    with_ports(scenario)
+
+
+@pytest.mark.parametrize("target", ["/key/a", "/keys", "/keys?count=true", "/key/a?revision=1", "/history?prefix=a"])
+def test_a_read_that_ends_after_the_revocation_is_refused(target: str) -> None:
+    async def scenario(node: ServedNode) -> None:
+        await write(node, commands.put([(b"a", b"1")]))
+        await node.create("desk")
+        assert (await node.ask(f"GET {target}", node.secrets["desk"])).status == 200
+        answers: list[Any] = []
+        deliver, node.backends.send_from_storage = node.backends.send_from_storage, answers.append
+        reply = asyncio.ensure_future(node.ask(f"GET {target}", node.secrets["desk"]))
+        await until(lambda: answers)
+        node.backends.send_from_storage = deliver
+        await node.root.revoke_token("desk")
+        for answer in answers:
+            deliver(answer)
+        assert (await reply).status == 401
+
+    with_ports(scenario)
+
+
+def test_a_token_that_is_revoked_before_the_body_arrives_is_refused() -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.create("admin", may=["members"])
+        http = node.http("admin")
+        request = encode_request("PUT /log-level", http.headers, b'{"level": "debug"}')
+        http.send(request[:-1])
+        await turns()
+        await node.root.revoke_token("admin")
+        assert (await http.exchange(request[-1:])).status == 401
+
+    with_ports(scenario)
+
+
+def test_a_long_request_of_a_revoked_token_is_stopped(stalls: Stalls) -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.create("desk")
+        client = await node.redis("desk", PatientClient)
+        client.send(("SADD", "slow", 1))
+        await until(lambda: stalls.running)
+        await node.root.revoke_token("desk")
+        assert (await client.replies())[0].startswith("-NOAUTH")
+        await until(lambda: not (stalls.running or node.gate.holds))
+
+    with_ports(scenario)
+
+
+def test_a_large_commit_is_given_up_between_its_pieces() -> None:
+    async def scenario() -> None:
+        node, tokens = LoopNode(), FixedTokens()
+        desk = AuthorizedNode(node, Principal(AccessToken("desk", "", ALL_RIGHTS, 0, 0)), tokens)
+        outcomes = write_all(desk, [commands.txn([], [commands.op_put(b"a", b"1")], large=True)])
+        tokens.is_valid = False
+        assert [*map(type, await outcomes)] == [Unauthorized]
+        assert (await node.read(b"a", level=STALE)).value is None
+
+    asyncio.run(scenario())
+
+
+# The states.
+
+
+@pytest.mark.sources
+def test_an_illegal_transition_raises_and_changes_nothing() -> None:
+    outcomes: list[Any] = []
+    one = attempt.TxnAttempt(Mock(calls=[]), outcomes.append)
+    with pytest.raises(BrokenInvariant, match='from "reading" to "committing"'):
+        one.begin_commit()
+    assert one.state == attempt.READING
+    one.finish(attempt.TxnResult([]))
+    with pytest.raises(BrokenInvariant):
+        one.finish(Busy("too late"))
+    assert outcomes == [attempt.TxnResult([])]
