@@ -24,6 +24,7 @@ from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.model.holds import hash_held_keys
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import write, write_all
+from vaultdb.api.model.results import ReadValues
 from vaultdb.api.model.token_requests import RoleSpec
 from vaultdb.api.resp.txn import attempt
 from vaultdb.errors import BrokenInvariant, Busy, Unauthorized, Unavailable, Unknown
@@ -171,6 +172,20 @@ def test_a_read_that_ends_after_the_revocation_is_refused(target: str) -> None:
         for answer in answers:
             deliver(answer)
         assert (await reply).status == 401
+
+    with_ports(scenario)
+
+
+def test_a_revoked_token_gets_nothing_from_the_cache() -> None:
+    async def scenario(node: ServedNode) -> None:
+        node.read_cached = lambda keys, _: ReadValues([(b"1", 1)], 1, 1) if [*keys] == [b"a"] else None
+        await node.create("desk")
+        redis, http = await node.redis("desk", PatientClient), node.http("desk")
+        for _ in range(2):
+            assert (await redis.ask(("GET", "a")), await http.ask("GET", "/key/a")) == ([b"1"], (200, {"a": "1"}))
+        await node.root.revoke_token("desk")
+        assert (await http.ask("GET", "/key/a"))[0] == 401
+        assert (await redis.ask(("GET", "a")))[0].startswith("-NOAUTH")
 
     with_ports(scenario)
 

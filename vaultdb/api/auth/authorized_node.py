@@ -175,12 +175,12 @@ class AuthorizedNode(AwaitableKeys):
         the reason.
         """
         rights, limiter = self._rights, self._limiter
-        if not ((rights.reads_all or all(map(rights.may_read, keys))) and self._tokens.is_unchanged(self._principal)):
+        if not (rights.reads_all or all(map(rights.may_read, keys))):
             return None
-        if limiter is None:
-            return self._node.read_cached(keys, level)
-        values = self._node.read_cached(keys, level) if limiter.may_read() else None
-        if values is not None:
+        values = self._node.read_cached(keys, level) if limiter is None or limiter.may_read() else None
+        if values is None or not self._tokens.is_unchanged(self._principal):
+            return None
+        if limiter is not None:
             limiter.charge_reads(len(keys))
         return values
 

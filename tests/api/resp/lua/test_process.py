@@ -41,7 +41,8 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
             patched.setattr(sys, "executable", "/missing/python")
             outcomes = [*await asyncio.gather(scripts.execute([JOB, JOB]), scripts.execute([JOB]))]
         reason = f"{CANNOT_START} No such file or directory"
-        assert outcomes == [[JobRefused(reason), JobRefused(reason)], [JobRefused(reason)]]
+        refused = JobRefused(reason, is_temporary=True)
+        assert outcomes == [[refused, refused], [refused]]
         assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
         scripts.close()
 
