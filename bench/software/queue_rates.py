@@ -39,7 +39,9 @@ def _per_s(url: str, program: str) -> float:
         application.wait_for_runs(jobs)
         if errors := application.errors():
             raise ApplicationFailed("\n".join(errors))
-        return jobs / (time.monotonic() - began)
+        seconds = time.monotonic() - began
+    print(f"{program}: {jobs} jobs have run in {seconds:.0f} s", flush=True)
+    return jobs / seconds
 
 
 def _rates(settings: dict[str, str], programs: Sequence[str], rounds: int) -> list[float]:

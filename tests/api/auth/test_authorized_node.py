@@ -40,6 +40,7 @@ def test_a_right_allows_its_operations_and_no_others(right: str) -> None:
 
     async def reaches_the_node(name: str) -> bool:
         inner = mock.AsyncMock()
+        inner.status.return_value = {}
         principal = Principal(AccessToken("desk", "", Rights(may=frozenset({right})), 0, 0))
         method = getattr(AuthorizedNode(inner, principal, FixedTokens()), name)
         try:

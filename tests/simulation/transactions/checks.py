@@ -22,7 +22,7 @@ from vaultdb.wire.codec import unpack
 
 SECRET = "stored with the revocation"
 _TAG = re.compile(rb"<(\d+)\.(\d+)>")
-_KINDS = {commands.PIECE: "piece", commands.JOIN: "join"}
+_KINDS = {commands.PIECE: "piece", commands.ASSEMBLE: "large_commit"}
 _TARGETS = {commands.TURN: "turn", commands.HOLD: "hold", commands.WAIT: "waiter"}
 
 
