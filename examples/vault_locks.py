@@ -68,12 +68,16 @@ class Lock:
         return time.monotonic() < self._sure_until
 
     def keep_alive(self) -> None:
-        """Renew the lease. Call this about every third of `ttl_ms`. Raises Lost."""
+        """Renew the lease, and check the key. Call this about every third of `ttl_ms`. Raises Lost."""
         begun = time.monotonic()
         try:
             self._vault.repeat("POST", f"/lease/{self._lease}/keepalive")
         except Refused as refused:
             raise Lost(f"{self.key}: the lease of {self.owner} is over: {refused}") from refused
+        found = self._vault.get(self.key)
+        if found is None or found.revision != self.token:
+            self.release()
+            raise Lost(f"{self.key} was deleted or overwritten")
         self._sure_until = begun + self._ttl_ms / 1000
 
     def put(self, key: str, text: str) -> int:

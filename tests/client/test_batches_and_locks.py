@@ -200,6 +200,26 @@ def test_a_lost_lock_is_reported(client: Any) -> None:
         assert not client.txn(lock.held, then=[Key("report").put(b"late")])
 
 
+@pytest.mark.parametrize("is_taken_over", [False, True])
+def test_a_holder_notices_that_its_key_is_gone(any_client: Any, is_taken_over: bool) -> None:
+    with any_client.elect("desk", "ann", ttl_s=3_600) as leader:
+        any_client._run(leader._renew())
+        any_client.delete(leader.key)
+        if is_taken_over:
+            any_client.put(leader.key, b"ann")
+        with pytest.raises(errors.Lost):
+            any_client._run(leader._renew())
+        assert not leader.is_held
+    assert any_client.get(leader.key) == (b"ann" if is_taken_over else None)
+
+
+def test_an_idle_consumer_notices_that_its_lock_is_gone(any_client: Any) -> None:
+    with any_client.consume("fills/", "risk", ttl_s=1) as consumer:
+        any_client.delete("lock/consumer/risk/fills/")
+        with pytest.raises(errors.Lost):
+            consumer.poll(wait_s=PATIENCE_S)
+
+
 def test_an_election_is_visible_to_all_clients(client: Any) -> None:
     with client.watch(key="lock/election/desk") as changes:
         with client.elect("desk", "ann", ttl_s=TTL_S) as leadership:

@@ -23,7 +23,7 @@ from vaultdb.client._core.requests import (
     Txn,
 )
 from vaultdb.client.locks import GRACE_S, Lock, acquire_lock
-from vaultdb.errors import LeaseNotFound, Taken, Unavailable, Undecided, Unknown, VaultError
+from vaultdb.errors import Busy, LeaseNotFound, Taken, Unavailable, Undecided, Unknown, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 
@@ -68,6 +68,32 @@ def test_a_lock_whose_acquisition_was_delayed_is_renewed_in_time() -> None:
     cluster.sleep(9)
     cluster.run(lock._keep_renewing())
     assert cluster.requests[0][1] == KeepLease("id")
+
+
+@pytest.mark.parametrize(
+    ("reply", "is_kept"),
+    [
+        (NodeReply(KeyState(b"me", 7), 9), True),
+        (Busy("throttled").naming(limit="reads"), True),
+        (NodeReply(KeyState(None, 0), 9), False),
+        (Unavailable("reads fail"), False),
+    ],
+)
+def test_a_renewal_counts_only_if_the_key_is_unchanged(reply: NodeReply | VaultError, is_kept: bool) -> None:
+    def script(cluster: Cluster, _node: Any, request: Request, _id: Any) -> NodeReply | VaultError:
+        if isinstance(request, KeepLease):
+            return NodeReply(None, 9) if cluster.now_ns < 100 * NS_PER_S else LeaseNotFound("revoked")
+        return reply if isinstance(request, Get) else led_by("node0")
+
+    if isinstance(reply, VaultError):
+        reply.is_answer = True
+    cluster = Cluster(script)
+    losses: list[float] = []
+    lock = Lock(cluster.executor, "id", 0, 10, lambda: losses.append(cluster.now_ns / NS_PER_S))
+    lock.key, lock.token = "lock/report", 7
+    cluster.run(lock._keep_renewing())
+    (lost_s,) = losses
+    assert lost_s >= 100 if is_kept else lost_s <= 10
 
 
 def test_a_lock_that_may_have_been_taken_is_released() -> None:

@@ -227,6 +227,17 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
     with_enough_time(scenario, TTL_MS)
 
 
+def test_a_lock_whose_key_is_deleted_is_lost(cluster: LocalCluster) -> None:
+    vault = Vault(addresses(cluster))
+    lock = Lock(vault, "deleted", "ann", ttl_ms=100_000)
+    lock.acquire(within_s=PATIENCE_S)
+    lock.keep_alive()
+    vault.call("DELETE", f"/key/{lock.key}")
+    with pytest.raises(Lost, match="was deleted"):
+        lock.keep_alive()
+    assert not lock.is_sure
+
+
 def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: LocalCluster) -> None:
     """Six owners on three nodes increment a value that only the lock protects. No update is lost, and the fencing
     tokens strictly increase.

@@ -108,13 +108,18 @@ class Lease(blocks.Uncopyable):
         started_ns = self._executor.now_ns()
         try:
             yield from self._executor.read(KeepLease(self.id), self.left_s)
-        except LeaseNotFound as error:
+            yield from self._verify()
+        except (LeaseNotFound, Lost) as error:
             self._expires_ns = started_ns
             raise Lost(f"{self} is no longer held") from error
         self._expires_ns = started_ns + int(self.ttl_s * NS_PER_S)
 
+    def _verify(self) -> Steps[None]:
+        """Raise Lost if what the lease was granted for is gone. A renewal counts only after this check."""
+        yield from ()
+
     def _keep_renewing(self) -> Steps[None]:
-        """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or someone else revokes it."""
+        """Renew the lease three times per `ttl_s`, and call `on_lost` if it is lost."""
         pause_s = self.left_s / 3  # The write that acquired a lock may have been delayed for most of its time.
         while True:
             yield SleepStep(min(pause_s, self.left_s))
@@ -168,6 +173,18 @@ class Lock(Lease):
 
     def __str__(self) -> str:
         return f"{self.key} (token {self.token})"
+
+    def _verify(self) -> Steps[None]:
+        """Read the key, because the lease outlives it if someone deletes or overwrites it."""
+        try:
+            answer = yield from self._executor.read(Get(self.key), min(self.left_s / 4, GRACE_S))
+        except VaultError as error:
+            if "limit" in error.about:  # A throttled client keeps its locks, and checks again at the next renewal.
+                return
+            answer = yield from self._executor.read(Get(self.key), self.left_s)
+        assert isinstance(answer.result, KeyState)
+        if answer.result.revision != self.token:
+            raise Lost(f"the key {self.key} was deleted or overwritten")
 
 
 _own_locks: WeakValueDictionary[tuple[str, int, str], Lock] = WeakValueDictionary()
