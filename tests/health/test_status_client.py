@@ -6,10 +6,13 @@ import asyncio
 import json
 import socket
 from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
 
 import pytest
 
 from tests.monitor.fakes import FakeNode, configuration, status
+from vaultdb import Client
+from vaultdb.errors import ConfigInvalid
 from vaultdb.health.evaluation import evaluate
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.observations import ClusterObservation
@@ -92,6 +95,31 @@ def test_a_command_outlasts_a_slow_name_server_and_tries_each_address(
     with pytest.raises(NoAnswer, match="connection refused") as failure:
         get_once(address, "/status", 60_000, None, "")
     assert failure.value.refused
+
+
+@pytest.mark.parametrize("other", ["127.0.0.2", "::1"])
+def test_a_stopped_node_with_two_addresses_is_down(node: FakeNode, monkeypatch: pytest.MonkeyPatch, other: str) -> None:
+    address, look_up = replace(configuration([node.port]).nodes[0], host="localhost"), socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: [*look_up(other, *rest), *look_up("127.0.0.1", *rest)])
+
+    async def scenario() -> None:
+        client = StatusClient(address, 60_000)
+        assert (await client.observe()).status is not None
+        client.close()
+        node.stop()
+        assert (await client.observe()).is_down
+
+    asyncio.run(scenario())
+
+
+def test_a_malformed_host_name_is_explained() -> None:
+    address = replace(configuration([21001]).nodes[0], host="vault..example")
+    with pytest.raises(NoAnswer, match="invalid host name"):
+        get_once(address, "/status", 60_000, None, "")
+    with pytest.raises(NoAnswer, match="invalid host name"):
+        asyncio.run(StatusClient(address, 60_000).fetch())
+    with pytest.raises(ConfigInvalid, match="invalid host name"):
+        Client(address.host)
 
 
 def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:

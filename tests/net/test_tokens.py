@@ -9,6 +9,8 @@ import pytest
 
 from vaultdb.errors import ConfigInvalid
 from vaultdb.net import tokens
+from vaultdb.net.certificates import CertificateAuthority
+from vaultdb.net.tls import Trust
 
 
 @pytest.fixture(autouse=True)
@@ -75,3 +77,14 @@ def test_a_token_file_is_never_overwritten_or_left_partly_written(tmp_path: Path
     with pytest.raises(RuntimeError), tokens.new_file(tmp_path / "other"):
         raise RuntimeError
     assert not (tmp_path / "other").exists()
+
+
+def test_credentials_may_be_named_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv(tokens.VARIABLE, raising=False)
+    monkeypatch.setenv(tokens.FILE_VARIABLE, "~/token")
+    with tokens.new_file(tmp_path / "token") as file:
+        file.write("secret")
+    CertificateAuthority.create(tmp_path / "ca.crt", "tests")
+    assert tokens.find() == "secret"
+    assert len(Trust("~/ca.crt").context().get_ca_certs()) == 1

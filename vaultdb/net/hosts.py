@@ -1,4 +1,4 @@
-"""Parses and formats host addresses, and opens listening sockets.
+"""Parses and formats host addresses, and opens sockets.
 
 A host is a name, an IPv4 address or an IPv6 address. It is stored in canonical form and without brackets, so that equal
 hosts are equal strings. `with_port` adds the brackets.
@@ -10,6 +10,7 @@ import errno
 import re
 import socket
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Any, NamedTuple
@@ -95,14 +96,20 @@ class SocketAddress(NamedTuple):
     """The address tuple that the socket module uses for this family."""
 
 
-def addresses_of(host: str, port: int) -> list[SocketAddress]:
-    """Resolve `host` and return all its socket addresses, IPv4 first. Raises OSError if it has none."""
+def checked_name(host: str) -> str:
+    """Return `host`. Raises OSError for a malformed name, for which the socket module would raise UnicodeError."""
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except UnicodeError as error:  # two dots in a row, or more than 63 letters between dots
+        host.encode("idna")
+    except UnicodeError as error:
         raise socket.gaierror(
             socket.EAI_NONAME, "invalid host name; each dot-separated part must have 1 to 63 valid characters"
         ) from error
+    return host
+
+
+def addresses_of(host: str, port: int) -> list[SocketAddress]:
+    """Resolve `host` and return all its socket addresses, IPv4 first. Raises OSError if it has none."""
+    found = socket.getaddrinfo(checked_name(host), port, type=socket.SOCK_STREAM)
     distinct = dict.fromkeys(SocketAddress(family, address) for family, _, _, _, address in found)
     return sorted(distinct, key=lambda one: one.family is not socket.AF_INET)
 
@@ -184,10 +191,33 @@ def listen_at(address: SocketAddress, backlog: int | None, options: Sequence[Soc
     return listener
 
 
+def connect(host: str, port: int, timeout_s: float) -> socket.socket:
+    """Connect to the first address of `host` that accepts. Raises OSError."""
+    errors = []
+    for family, kind, protocol, _, address in socket.getaddrinfo(checked_name(host), port, 0, socket.SOCK_STREAM):
+        try:
+            with ExitStack() as on_failure:
+                sock = on_failure.enter_context(socket.socket(family, kind, protocol))
+                sock.settimeout(timeout_s)
+                sock.connect(address)
+                on_failure.pop_all()
+                return sock
+        except OSError as error:
+            errors.append(error)
+    raise main_error(errors)
+
+
+def main_error(errors: Sequence[OSError]) -> OSError:
+    """Choose the error to report after all addresses of a host have failed. It is a refusal, which shows that the
+    server is down, if every address that this machine can use has refused.
+    """
+    return min(errors, key=lambda one: (one.errno in (*_ABSENT, errno.ENETUNREACH), one.errno == errno.ECONNREFUSED))
+
+
 def accepts_connections(host: str, port: int, timeout_s: float) -> bool:
     """Return whether a TCP connection can be opened, as it can even to a process that hangs. Nothing is sent."""
     try:
-        socket.create_connection((host, port), timeout_s).close()
+        connect(host, port, timeout_s).close()
     except OSError:
         return False
     return True

@@ -5,6 +5,7 @@ vaultdb/net/certificates.py.
 from __future__ import annotations
 
 import http.client
+import os
 import ssl
 from functools import lru_cache
 from typing import TYPE_CHECKING
@@ -88,8 +89,8 @@ class Trust:
         """Load the files. Without `ca_file`, the system's CAs are trusted. `cert_file` may also contain the key. Raises
         ConfigInvalid.
         """
-        self._ca_file = ca_file or ""
-        self._cert_file, self._key_file = cert_file or "", key_file or ""
+        files = (ca_file, cert_file, key_file)
+        self._ca_file, self._cert_file, self._key_file = (os.path.expanduser(one or "") for one in files)
         self._stamp = self._file_stamps()
         self._context = self._create_context()
 

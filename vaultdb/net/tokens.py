@@ -78,7 +78,7 @@ def find(configured_file: str = "") -> str:
     if token := os.environ.get(VARIABLE, "").strip():
         return _checked(token, VARIABLE)
     named = os.environ.get(FILE_VARIABLE, "")
-    path = Path(named or configured_file)
+    path = Path(os.path.expanduser(named or configured_file))
     if not (named or configured_file):
         return ""
     try:

@@ -224,7 +224,9 @@ def _address_of(text: str) -> tuple[str, int]:
         raise ValueError("expected host:port, without a path or query")
     name = parts.hostname or ""
     try:
-        host = hosts.canonical(name.removesuffix("."))
+        host = hosts.checked_name(hosts.canonical(name.removesuffix(".")))
+    except OSError as error:
+        raise ValueError(error.strerror) from error
     except ValueError as error:
         raise ValueError(f"the host {error}") from error
     return host + "." * name.endswith("."), DEFAULT_PORT if parts.port is None else parts.port

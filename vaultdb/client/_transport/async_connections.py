@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Self
@@ -27,6 +29,7 @@ from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
 from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
+from vaultdb.net import hosts
 from vaultdb.net.tls import Trust, not_reached
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
@@ -78,19 +81,32 @@ class AsyncConnection(asyncio.Protocol):
                 return self
             context = None if trust is None else trust.context()
             async with asyncio.timeout_at(deadline):
-                self._transport, _ = await loop.create_connection(
-                    lambda: self,
-                    node.dns_name,
-                    self._port.number,
-                    ssl=context,
-                    server_hostname=None if context is None else node.host,
-                )
+                await self._connect(context)
         except OSError as error:  # includes TimeoutError
             raise not_reached(node.name, error) from error
         if self.wire.greeting:
             await self.handshake(self.wire.greeting, self.wire.is_greeted, deadline)
             self._is_streaming = False
         return self
+
+    async def _connect(self, context: ssl.SSLContext | None) -> None:
+        """Try each address like `hosts.connect`. asyncio would merge their errors into one that has no errno."""
+        loop, node, port = asyncio.get_running_loop(), self._port.node, self._port.number
+        addresses, errors = [node.dns_name], []
+        if not hosts.is_address(node.dns_name):
+            found = await loop.getaddrinfo(hosts.checked_name(node.dns_name), port, type=socket.SOCK_STREAM)
+            addresses = [f"{one[0]}%{one[-1]!s}" if any(one[3:]) else str(one[0]) for *_, one in found]  # IPv6 zones
+        for address in addresses:
+            try:
+                self._transport, _ = await loop.create_connection(
+                    lambda: self, address, port, ssl=context, server_hostname=None if context is None else node.host
+                )
+                return
+            except (ssl.SSLError, ConnectionResetError):  # The address has accepted the connection.
+                raise
+            except OSError as error:
+                errors.append(error)
+        raise hosts.main_error(errors)
 
     async def handshake(self, data: bytes, has_begun: Callable[[], bool], deadline: float) -> None:
         """Send a greeting or a watch request, and wait until `has_begun` returns true. On failure, close the connection

@@ -23,6 +23,7 @@ from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
 from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
+from vaultdb.net import hosts
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
@@ -154,7 +155,7 @@ def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socke
         if (local_socket := in_memory.connect(node.host)) is not None:
             local_socket.settimeout(timeout_s)
             return local_socket
-        sock = socket.create_connection((node.dns_name, port.number), timeout_s)
+        sock = hosts.connect(node.dns_name, port.number, timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock if trust is None else trust.context().wrap_socket(sock, server_hostname=node.host)
     except OSError as error:
