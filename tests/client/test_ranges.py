@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import threading
 from datetime import UTC, datetime, time
 from pathlib import Path
 from typing import Any
@@ -19,9 +20,11 @@ from vaultdb import Client, errors
 from vaultdb.api.gateway.scans.views import CURSORS_MAX
 from vaultdb.cli import cli
 from vaultdb.client import Key
+from vaultdb.client._core import ranges
 from vaultdb.client._core.ranges import Paginator
 from vaultdb.client._core.requests import KeyRange, NodeReply, PageRows, ScanPage
 from vaultdb.client.times import resolved
+from vaultdb.storage.reads.scans import VIEW_AGE_NS, VIEW_IDLE_NS
 from vaultdb.testing import MemoryNode
 
 pytestmark = pytest.mark.system
@@ -55,8 +58,46 @@ def test_long_scans_and_consumers_leave_no_cursor(memory_node: MemoryNode, any_c
     assert not memory_node._api.scans.views._kept
 
 
+def test_a_cursor_is_renewed_before_the_node_would_drop_it() -> None:
+    used_ns = [0]
+
+    def script(cluster: Cluster, _node: object, _request: Any, _id: object) -> NodeReply | errors.VaultError:
+        if cluster.now_ns - used_ns[-1] > VIEW_IDLE_NS or cluster.now_ns > VIEW_AGE_NS:
+            return errors.CursorExpired("expired")
+        if len(cluster.requests) % 3 != 1:
+            return errors.Busy("try again")
+        used_ns.append(cluster.now_ns)
+        return NodeReply(PageRows([("a", b"", 1)], "cursor"), 1)
+
+    cluster = Cluster(script)
+    pages = Paginator(cluster.executor, ScanPage(KeyRange("")), 30)
+    cluster.run(pages.next())
+    cluster.run(pages.keep_cursor())
+    assert used_ns[-1] > VIEW_AGE_NS - VIEW_IDLE_NS
+
+
+def test_a_paused_scan_renews_its_cursor_until_it_is_dropped(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def keepers() -> set[threading.Thread]:
+        return {one for one in threading.enumerate() if one.name == "vaultdb keeps a cursor"}
+
+    monkeypatch.setattr(ranges, "CURSOR_RENEWAL_S", 0.01)
+    monkeypatch.setattr(ranges, "_PAGE_KEYS_MAX", 2)
+    client.put_many(dict.fromkeys("abcde", b""))
+    earlier, abandoned = keepers(), client.scan(limit=9)
+    next(abandoned)
+    (keeper,) = keepers() - earlier
+    paused = client.scan(limit=9, reverse=True)
+    assert [next(paused).key for _ in range(3)] == ["e", "d", "c"]
+    client.delete("a")
+    wait_until(lambda: paused._pages._last_page, "a renewal has received the last key")
+    assert [entry.key for entry in paused] == ["b", "a"]
+    assert keeper.is_alive()
+    del abandoned
+    wait_until(lambda: keepers() <= earlier, "no cursor is renewed")
+
+
 def test_a_scan_with_a_limit_works_on_an_earlier_release() -> None:
-    page, refusal = PageRows([("a", b"", 1)], "cursor"), errors.BadRequest('the parameter "final" is unknown')
+    page, refusal = PageRows([("a", b"", 1)], "cursor"), errors.BadRequest("any message")
 
     def script(_cluster: Cluster, _node: object, request: Any, _id: object) -> NodeReply | errors.VaultError:
         return refusal if request.is_final else NodeReply(page, 1)

@@ -545,7 +545,7 @@ class AsyncScanIterator(BaseScanIterator[V]):
             while (entry := self._next()) is None:
                 if self._pages.is_exhausted:
                     raise StopAsyncIteration
-                self._rows = iter((await self._client._run(self._pages.next())).rows)
+                await self._client._run(self._fetch())
         return entry
 
 

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
 from vaultdb.client._core import scopes
+from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
+from vaultdb.client._core.steps import Steps
 from vaultdb.client._transport import in_memory
+from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, nodes_or_default
 from vaultdb.client.values import Entry, Event
@@ -141,8 +145,8 @@ def exclusive(lock: threading.Lock) -> threading.Lock:
 
 
 class BaseScanIterator(Uncopyable, Generic[V]):
-    """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails; start a new scan
-    then.
+    """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails, or after an hour;
+    start a new scan then.
     """
 
     def __init__(self, client: Any, pages: Paginator) -> None:
@@ -150,11 +154,26 @@ class BaseScanIterator(Uncopyable, Generic[V]):
         self._reading = threading.Lock()
         self._pages = pages
         self._rows: Iterator[tuple[str, bytes, int]] = iter(())
+        self._stop_keeper: Callable[[], object] | None = None
 
     @property
     def revision(self) -> int:
         """The revision at which the range is read. It is available after the first entry."""
         return self._pages.revision
+
+    def _fetch(self) -> Steps[None]:
+        """Fetch the next page, and keep its cursor alive until the scan ends or this iterator is dropped.
+
+        AsyncClient uses a thread too, because a loop over the entries need not yield to the event loop.
+        """
+        self._rows = iter((yield from self._pages.next()).rows)
+        if self._stop_keeper is None and self._pages.has_cursor:
+            pool = BlockingConnectionPool(self._client._transport._trust, self._client._transport._login)
+            with suppress(RuntimeError):  # No more threads are available, or the program is ending.
+                keeper = BackgroundRunner(_keep_cursor(self._pages, pool), pool, "vaultdb keeps a cursor")
+                self._stop_keeper = weakref.finalize(self, keeper.stop)
+        elif self._stop_keeper is not None and self._pages.is_exhausted:
+            self._stop_keeper()
 
     def _next(self) -> Entry[V] | None:
         """Return the next entry of the current page, or None at the end of the page."""
@@ -162,6 +181,11 @@ class BaseScanIterator(Uncopyable, Generic[V]):
             entry: Entry[V] = self._client._calls.row(self._pages, key, value, revision)
             return entry
         return None
+
+
+def _keep_cursor(pages: Paginator, pool: BlockingConnectionPool) -> Steps[None]:
+    with closing(pool):
+        yield from pages.keep_cursor()
 
 
 class BaseWatchIterator(Uncopyable, Generic[V]):

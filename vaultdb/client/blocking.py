@@ -53,7 +53,8 @@ class Client(BaseClient[V]):
     Every write happens at most once: it is retried under the same id, on any node, until its outcome is known. All
     errors are from vaultdb.errors. After Undecided, a write may have happened, and after its subclass Incomplete, a
     part of it has. After Unreadable, it has happened, but a result cannot be decoded. After any other error, it has
-    not happened. The operations of a batch fail independently, so check the `error` of each.
+    not happened. The operations of a batch fail independently, so check the `error` of each. A transaction with
+    `once=False` is not retried if it may have happened.
     """
 
     _Pool = BlockingConnectionPool
@@ -448,7 +449,8 @@ class Client(BaseClient[V]):
     @contextmanager
     def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> Iterator[Lease]:
         """Create a lease, and keep it alive until the end of the `with`. Keys that were put with it are deleted then,
-        or at most `ttl_s` after this process dies. `on_lost` is called in another thread if the lease is lost.
+        or about `ttl_s` after this process dies, and later if the cluster has no leader. `on_lost` is called in
+        another thread if the lease is lost.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
@@ -558,7 +560,7 @@ class ScanIterator(BaseScanIterator[V]):
             while (entry := self._next()) is None:
                 if self._pages.is_exhausted:
                     raise StopIteration
-                self._rows = iter(self._client._run(self._pages.next()).rows)
+                self._client._run(self._fetch())
         return entry
 
 

@@ -74,7 +74,7 @@ class BusyCluster(Cluster):
         self.sleep(self.reply_s)
         if isinstance(request, WatchRequest):
             if self.is_released and request.progress_ms:
-                raise BadRequest("the parameter 'progress_ms' is unknown")
+                raise BadRequest("a parameter is unknown")
             self.watched.append((port.node, request))
             return NodeReply(NodeStream(port.node, request, self.now_ns), 0)
         if isinstance(request, ScanPage):

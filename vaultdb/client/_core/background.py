@@ -1,5 +1,5 @@
-"""Runs a long-lived client operation in a background thread: the renewal of a lease, the writes of a feed, or the
-updates of a mirror (a local copy of a key range).
+"""Runs a long-lived client operation in a background thread: the renewal of a lease or a cursor, the writes of a
+feed, or the updates of a mirror (a local copy of a key range).
 """
 
 from __future__ import annotations

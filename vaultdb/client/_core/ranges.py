@@ -20,6 +20,10 @@ _PAGE_KEYS_MAX = 10_000
 _RESTARTS_MAX = 10
 """How many times `read_range` starts over before it gives up."""
 _PAGE_ATTEMPTS = 3
+CURSOR_RENEWAL_S = 7.0
+"""The interval at which `keep_cursor` uses a cursor. A node drops one that has been idle for 30 s."""
+_RENEWAL_TIMEOUT_S = 10.0
+_RENEWAL_ATTEMPTS = 5
 CHECK_S = 1.0
 """The interval at which a watch asks for the cluster's revision."""
 _PATIENCE_S_MIN = 1.0
@@ -57,6 +61,33 @@ class Paginator:
         self.keys_only = first.keys_only
         self.revision = 0
         self.is_exhausted = False
+        self._last_page: NodeReply | None = None
+        """The last page, if `keep_cursor` has received it. A node serves that page only once."""
+        self._renewal_deadline_ns = 0
+        """The deadline of the request that `keep_cursor` has in flight, or 0."""
+
+    @property
+    def has_cursor(self) -> bool:
+        """Whether a node keeps a snapshot for the next page."""
+        return bool(self._page.cursor) and not (self.is_exhausted or self._page.at or self._last_page)
+
+    def keep_cursor(self) -> Steps[None]:
+        """Keep the cursor from expiring, by regularly reading one key from it. This runs in a thread of its own."""
+        failures = 0
+        while failures < _RENEWAL_ATTEMPTS:
+            yield SleepStep(CURSOR_RENEWAL_S)
+            page = self._page._replace(limit=1)
+            if self._node is None or not page.cursor or not self.has_cursor:
+                return
+            self._renewal_deadline_ns = self._executor.now_ns() + int(_RENEWAL_TIMEOUT_S * NS_PER_S)
+            try:
+                answer = yield from self._executor.ports.send(self._node, page, None, _RENEWAL_TIMEOUT_S)
+                assert isinstance(answer.result, PageRows)
+                failures, self._last_page = 0, None if answer.result.cursor else answer
+            except VaultError:
+                failures += 1
+            finally:
+                self._renewal_deadline_ns = 0
 
     def next(self) -> Steps[PageRows]:
         """Fetch the next page. Raises CursorExpired if the node is gone or has released the scan's snapshot, which
@@ -65,10 +96,10 @@ class Paginator:
         is_final = self.remaining is not None and self.remaining == self._page.limit and not self._page.at
         try:
             answer = yield from self._fetch(self._page._replace(is_final=is_final))
-        except BadRequest as error:
-            if not is_final or "final" not in str(error).lower():
+        except BadRequest:
+            if not is_final:
                 raise
-            answer = yield from self._fetch(self._page)  # The node runs an earlier release.
+            answer = yield from self._fetch(self._page)  # An earlier release refuses `is_final`.
         rows = answer.result
         assert isinstance(rows, PageRows)
         if self.remaining is not None:
@@ -99,6 +130,12 @@ class Paginator:
             except Busy:  # The cursor is still valid. The previous page may have used up the token's limit.
                 if (pause_s := budget.backoff_s()) is None:
                     raise
+            except CursorExpired:
+                while self._executor.now_ns() < self._renewal_deadline_ns:
+                    yield SleepStep(BACKOFF_S_MIN)
+                if self._last_page is None:
+                    raise
+                return self._last_page
             except VaultError as error:
                 if error.retry_after_s is None:
                     raise
@@ -168,15 +205,17 @@ class ResumingWatcher:
             yield from self._connect() if self.stream is None else self._receive(CHECK_S)
 
     def _connect(self) -> Steps[None]:
-        watch, cluster = self._watch, self._cluster
+        watch, cluster, has_gone_back = self._watch, self._cluster, False
         while not cluster.is_replaced:
             try:
                 answer, self._node = yield from cluster.read(self._executor, watch, self._budget)
-            except BadRequest as error:
-                if cluster.id and "not there yet" in str(error):  # The revision has gone back.
+            except BadRequest:  # Every node refuses a future revision, and an earlier release refuses `progress_ms`.
+                if watch.progress_ms is not None:
+                    watch = watch._replace(progress_ms=None)
+                    if cluster.id and watch.from_revision:
+                        has_gone_back = (yield from self._cluster_revision()) < watch.from_revision - 1
+                elif has_gone_back:
                     cluster.is_replaced = True
-                elif watch.progress_ms is not None and "progress_ms" in str(error):
-                    watch = watch._replace(progress_ms=None)  # the node runs an earlier release
                 else:
                     raise
             else:
@@ -190,15 +229,18 @@ class ResumingWatcher:
         self._received_ns = self._behind_ns = self._executor.now_ns()
         self._previous = None if watch.from_revision is None else watch.from_revision - 1
 
-    def _replaced(self) -> Steps[Compacted]:
-        """Return the error for a watch whose cluster has been replaced."""
+    def _cluster_revision(self) -> Steps[int]:
         span = self._watch.range
         answer = yield from self._executor.read(Get(span.prefix or span.start or self._proofs.key), self.timeout_s)
+        return answer.revision
+
+    def _replaced(self) -> Steps[Compacted]:
+        """Return the error for a watch whose cluster has been replaced."""
         error = Compacted(
             "the cluster has been replaced, for example by a restore, so changes that this watch delivered may have"
             " been lost; read the keys again"
         )
-        return error.naming(oldest_revision=answer.revision + 1)
+        return error.naming(oldest_revision=(yield from self._cluster_revision()) + 1)
 
     def next(self) -> Steps[Sequence[RawEvent]]:
         """Return the events that have arrived, including those that only report progress. Return an empty sequence if

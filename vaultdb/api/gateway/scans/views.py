@@ -72,7 +72,10 @@ class ViewRegistry:
         with in_stage(STORAGE):
             page = await query.future
         if page.view == ipc.NO_VIEW:
-            raise CursorExpired("the cursor has expired; start the scan again without it")
+            raise CursorExpired(
+                "the cursor has expired; start the scan again without it. A node keeps a cursor for at most an hour,"
+                " and drops it after 30 s without use, or to make room for other scans"
+            )
         if page.view < 0:
             raise Busy("too many scans are in progress on this node; try again later")
         return page
