@@ -64,6 +64,8 @@ class Client:
             self._kept[name] = (answer.get("json") or {}).get(field, "")
         if exchange["answer"]["status"] == 202 and answer["headers"].get("vaultdb-ack") == "committed":
             return []  # The result of a queued write may overtake its acknowledgement, as in every release.
+        if exchange["answer"]["headers"].get("content-type") == "text/event-stream":  # It names its charset from 0.7.0.
+            answer["headers"]["content-type"] = answer["headers"]["content-type"].removesuffix("; charset=utf-8")
         messages = _differences(filled(exchange["answer"], self._kept), answer)
         return [f"{request['method']} {request['target']}: {message}" for message in messages]
 

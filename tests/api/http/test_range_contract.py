@@ -347,7 +347,7 @@ class TestWatches:
         frontend.write((b"z", b"3"))
         frontend.write((b"b", None))
         with frontend.open("GET", "/watch?start=a&end=c&from_revision=2") as (status, headers, chunks):
-            assert (status, headers["content-type"]) == (200, "text/event-stream")
+            assert (status, headers["content-type"]) == (200, "text/event-stream; charset=utf-8")
             assert headers["cache-control"] == "no-store"
             begin, two, four = self.read(chunks, 3)
             frontend.write((b"a", b"\xff"))
@@ -442,7 +442,7 @@ class TestWatches:
     def test_head_returns_the_headers_and_ends(self, frontend: RangeFrontend) -> None:
         reply = frontend.request("HEAD", "/watch")
         assert (reply.status, reply.body) == (200, b"")
-        assert reply.headers["content-type"] == "text/event-stream"
+        assert reply.headers["content-type"] == "text/event-stream; charset=utf-8"
 
     def test_a_disconnected_client_leaks_nothing(self, frontend: RangeFrontend) -> None:
         with frontend.open("GET", "/watch") as (_, _, chunks):
@@ -452,3 +452,15 @@ class TestWatches:
     def test_without_a_leader_it_is_refused(self, frontend: RangeFrontend) -> None:
         frontend.node.consensus.refusal = ("unavailable", "there is no leader")
         problem(frontend.request("GET", "/watch"), 503, "unavailable")
+
+
+@pytest.mark.parametrize(("path", "headers"), [("/watch?from_revision=1", {}), ("/keys", NDJSON)])
+def test_a_stream_has_no_unicode_line_breaks(frontend: RangeFrontend, path: str, headers: dict[str, str]) -> None:
+    text = "Société\x85\u2028\u2029Å"
+    frontend.write((text.encode(), text.encode()))
+    with frontend.open("GET", path, headers=headers) as (_, _, chunks):
+        chunk = next(chunk for chunk in chunks if b'"value"' in chunk)
+    (line,) = [line for line in chunk.decode().splitlines() if '"key"' in line]
+    document = json.loads(line.removeprefix("data:"))
+    (row,) = document.get("changes", [document])
+    assert row["key"] == row["value"] == text

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 import flask
+import msgspec
 from flask import current_app, g, request
 from flask.typing import ResponseReturnValue
 from werkzeug import exceptions
@@ -23,6 +24,7 @@ from vaultdb.api.extensions.views import warn_of_cross_site_write
 from vaultdb.api.http import openapi
 from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, marker_of, rights_of
 from vaultdb.api.http.blueprints import archiver, cluster, docs, elements, history, keys, leases, node, ranges, tokens
+from vaultdb.api.http.models.queries import FormatQuery
 from vaultdb.api.http.protocol import checks, head, request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -198,7 +200,9 @@ def _validated_arguments(view: object, signature: Signature, variables: Mapping[
     if "key" in signature.annotations:
         before, _, after = str(request.url_rule).encode().partition(b"<key:key>")
         found["key"] = g.key = checks.checked_key(_raw_path().removeprefix(before).removesuffix(after))
-    found["query"], found["headers"] = signature.parse_head(request.method, request.query_string, headers)
+    if b"pretty" in (query := request.query_string) and signature.reply.model is not None:
+        g.wants_pretty_json, query = FormatQuery.split(query)
+    found["query"], found["headers"] = signature.parse_head(request.method, query, headers)
     body = _read_body(signature.body.bytes_max, headers)
     _begin_audit(getattr(view, "audit_event", None), body)
     with greenlets.time_sliced(len(body)):
@@ -236,6 +240,8 @@ def _finish_response(response: flask.Response) -> flask.Response:
     """Mark the response as a node's, and record what the audit log and the slow request log need."""
     response.headers.setdefault("Vaultdb-Api", "1")
     noted, rule = vars(g), request.url_rule  # Each use of one of Flask's proxies is slow.
+    if noted.get("wants_pretty_json"):
+        response = _indented(response)
     if "reached_dispatch" not in noted:
         response.headers["Vaultdb-Extension"] = "1"
     if "audit_entry" in noted:
@@ -243,6 +249,17 @@ def _finish_response(response: flask.Response) -> flask.Response:
     if (call := current_call()) is not None and rule is not None:
         key = noted.get("key")  # An extension may use that name for something else.
         call.request.route, call.request.key = openapi.path_of(rule), key if isinstance(key, bytes) else b""
+    return response
+
+
+def _indented(response: flask.Response) -> flask.Response:
+    """Indent a JSON response without changing its numbers and strings. Only reads can have another media type."""
+    if response.status_code == 200 and not response.is_json:
+        response.close()
+        response = _on_exception(errors.BadRequest(f"pretty applies only to JSON, not to {response.mimetype}"))
+    if response.is_json:
+        with suppress(msgspec.DecodeError):  # An error may quote a lone surrogate, or an extension compress the body.
+            response.set_data(msgspec.json.format(response.get_data()) + b"\n")
     return response
 
 

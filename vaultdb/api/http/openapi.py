@@ -15,6 +15,7 @@ from werkzeug.routing import Rule
 from vaultdb import __version__
 from vaultdb.api.http.access import ANY_TOKEN, KEYS, PUBLIC, PURGE, WRITE, rights_of
 from vaultdb.api.http.models import headers, replies
+from vaultdb.api.http.models.queries import FormatQuery
 from vaultdb.api.http.signature import Signature
 
 Schema = dict[str, Any]
@@ -132,6 +133,8 @@ def _operation(route: Route, schemas: dict[Any, Schema]) -> Schema:
         {"name": name, "in": "path", "required": True, "description": _PATH_VARIABLES.get(name, ""), "schema": _TEXT}
         for name in re.findall(r"<(\w+)>", route.path)
     ]
+    if signature.reply.model is not None:
+        query["properties"] |= FormatQuery.model_json_schema(schema_generator=_QueryGenerator)["properties"]
     for name, schema in query["properties"].items():
         is_required, text = name in query.get("required", ()), schema.pop("description")
         parameters.append({"name": name, "in": "query", "required": is_required, "description": text, "schema": schema})

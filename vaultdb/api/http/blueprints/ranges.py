@@ -198,4 +198,4 @@ async def watch(
     spec = WatchSpec(watched, position, query.keys_only, query.conflate, query.progress_ms)
     stream = await current_node.watch(spec, sse)
     fields = {**_WATCH_HEADERS, "Vaultdb-Revision": str(stream.position)}
-    return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=sse.MEDIA_TYPE)
+    return StreamResponse(stream.chunks(), stream.close, headers=fields, mimetype=sse.MEDIA_TYPE)

@@ -127,6 +127,21 @@ class Query(BaseModel):
         return getattr(self, revision), None
 
 
+class FormatQuery(Query):
+    """The parameter that every route with a JSON response accepts in addition to its own."""
+
+    pretty: Annotated[bool, FromText(lambda text: _parse_flag(text or "true"), enum=["", "true", "false"])] = Field(
+        False, description="Indent the JSON response. `?pretty` needs no value."
+    )
+
+    @classmethod
+    def split(cls, query: bytes) -> tuple[bool, bytes]:
+        """Return the value of `pretty`, and the rest of the query string. Raises Rejected."""
+        pairs = query.split(b"&", _PARAMETERS_MAX)
+        own = [pair for pair in pairs if pair.partition(b"=")[0] == b"pretty"]
+        return cls.parse(b"&".join(own)).pretty, b"&".join(pair for pair in pairs if pair not in own)
+
+
 class LevelQuery(Query):
     consistency: Literal["linearizable", "bounded", "session", "stale"] = Field(
         "linearizable", description="How up to date the result must be. The default is `linearizable`."

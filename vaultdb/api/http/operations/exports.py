@@ -58,7 +58,7 @@ async def with_earlier_parts(
 
 
 def _line(key: bytes, part: bytes) -> bytes:
-    return b"{%b,%b\n" % (json_rows.member("key", key).encode(), part[1:])
+    return json_rows.encode_lines(f"{{{json_rows.member('key', key)},{part[1:].decode()}\n")
 
 
 def _may_have_parts(value: bytes) -> bool:

@@ -19,6 +19,13 @@ quoted: Callable[[str], str] = json.encoder.encode_basestring
 """Quotes text as a JSON string, escaping only the characters that must be escaped."""
 
 
+def encode_lines(text: str) -> bytes:
+    """Encode JSON for a stream. This escapes the line breaks of Unicode, at which requests and httpx split lines."""
+    if not text.isascii():
+        text = text.replace("\x85", "\\u0085").replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
+    return text.encode()
+
+
 def member(name: str, content: bytes) -> str:
     """Return `"name":"…"`, or `"name_base64":"…"` if the content is not UTF-8."""
     try:

@@ -42,10 +42,10 @@ def _in_chunks(lines: list[str]) -> list[bytes]:
         pending.append(line)
         characters += len(line)
         if characters >= CHUNK_BYTES:
-            chunks.append(("\n".join(pending) + "\n").encode())
+            chunks.append(json_rows.encode_lines("\n".join(pending) + "\n"))
             pending, characters = [], 0
     if pending:
-        chunks.append(("\n".join(pending) + "\n").encode())
+        chunks.append(json_rows.encode_lines("\n".join(pending) + "\n"))
     return chunks
 
 

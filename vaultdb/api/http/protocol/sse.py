@@ -37,7 +37,7 @@ def change_head(revision: int, previous: int, from_revision: int | None = None, 
 def change_body(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: Author | None = None) -> bytes:
     """Encode the part of a change event that is the same for all watches of a range."""
     author, changes = json_rows.author_members(by), json_rows.changes(flat, keys_only)
-    return f',"time_ms":{clock_ms}{author},"changes":{changes}}}\n\n'.encode()
+    return json_rows.encode_lines(f',"time_ms":{clock_ms}{author},"changes":{changes}}}\n\n')
 
 
 def change_body_parts(
@@ -46,7 +46,7 @@ def change_body_parts(
     """Encode the same bytes as `change_body` gradually. There must be at least one part."""
     before = f',"time_ms":{clock_ms}{json_rows.author_members(by)},"changes":['
     for part in parts:
-        yield (before + json_rows.changes(part, keys_only)[1:-1]).encode()
+        yield json_rows.encode_lines(before + json_rows.changes(part, keys_only)[1:-1])
         before = ","
     yield b"]}\n\n"
 
