@@ -70,6 +70,7 @@ class TrackedNode:
     failures: int = 0
     writes_per_s: float | None = None
     reads_per_s: float | None = None
+    keys_per_s: float | None = None
     known_processes: dict[str, ProcessStatus] = field(default_factory=dict)
     member_role: str | None = None
     """The node's role in the newest membership, or None for a configured voter until a membership is known."""
@@ -147,11 +148,12 @@ class TrackedNode:
             or before.api_incarnation != status.api_incarnation
             or now_ns <= answered_ns
         ):
-            self.writes_per_s = self.reads_per_s = None
+            self.writes_per_s = self.reads_per_s = self.keys_per_s = None
             return
         seconds = (now_ns - answered_ns) / NS_PER_S
         self.writes_per_s = _rate(before.writes_total, status.writes_total, seconds)
         self.reads_per_s = _rate(before.reads_total, status.reads_total, seconds)
+        self.keys_per_s = _rate(before.keys_changed_total, status.keys_changed_total, seconds)
 
 
 class Collector:
@@ -280,7 +282,8 @@ class Collector:
         cpu_percent = total([process.cpu_percent for process in node.status.processes])
         memory_bytes = total([process.memory_bytes for process in node.status.processes])
         latencies = self._meter.latencies(node.address.id)
-        return NodeFigures(*latencies, cpu_percent and round(cpu_percent, 1), memory_bytes, node.status.data_bytes)
+        cpu_percent, keys_per_s = (value and round(value, 1) for value in (cpu_percent, node.keys_per_s))
+        return NodeFigures(*latencies, cpu_percent, memory_bytes, node.status.data_bytes, keys_per_s)
 
     def lag(self, node: TrackedNode) -> int | None:
         """Return the number of entries that the leader has committed and this node has not applied, or None if that is
@@ -364,9 +367,7 @@ class Collector:
                 self.leaderless_since_ns = now_ns
             return
         self.leader = LeaderInfo(found.node_id, self.cluster.name_of(found.node_id), found.term)
-        gap = ""
-        if self.leaderless_since_ns is not None and self.last_leader is not None:
-            gap = f"; there was no leader for {(now_ns - self.leaderless_since_ns) / NS_PER_S:.1f} s"
+        gap = self._describe_gap(self.leader, now_ns)
         if self.leader != self.last_leader or gap:
             text = _describe_leader_change(self.leader, self.last_leader) + gap
             self._pending_events.append(
@@ -374,6 +375,21 @@ class Collector:
             )
         self.leaderless_since_ns = None
         self.last_leader = self.leader
+
+    def _describe_gap(self, leader: LeaderInfo, now_ns: int) -> str:
+        """Say how long there was no leader. A new leader knows that more precisely than the polls, unless they show
+        that it has missed a part of the outage.
+        """
+        if self.last_leader is None:
+            return ""
+        since_ns, node = self.leaderless_since_ns, self._by_id.get(leader.node_id)
+        polled_ms = 0 if since_ns is None else (now_ns - since_ns) / NS_PER_MS
+        status = node.status if node is not None and leader != self.last_leader else None
+        own_ms = status.elected_after_ms if status and status.leads and status.term == leader.term else None
+        if own_ms is not None and polled_ms <= own_ms + self.poll_ms:
+            length = f"{max(own_ms, self.config.raft.tick_ms)} ms" if own_ms < 1000 else f"{own_ms / 1000:.1f} s"
+            return f"; there was no leader for about {length}"
+        return "" if since_ns is None else f"; there was no leader for {polled_ms / 1000:.1f} s"
 
 
 def _describe_leader_change(leader: LeaderInfo, last: LeaderInfo | None) -> str:

@@ -20,13 +20,15 @@ DAY_MS = 24 * HOUR_MS
 
 
 class NodeFigures(NamedTuple):
-    """The values for the charts of one node, apart from its rates and its lag. None means unknown."""
+    """The values for the charts of one node, apart from its request rates and its lag. None means unknown."""
 
     write_p99_ms: float | None = None
     read_p99_ms: float | None = None
     cpu_percent: float | None = None
     memory_bytes: float | None = None
     data_bytes: float | None = None
+    keys_per_s: float | None = None
+    """The rate at which the node writes and deletes keys, whichever node has received the requests."""
 
 
 @dataclass(frozen=True, slots=True)

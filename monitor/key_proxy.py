@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from contextlib import closing, suppress
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode
 
@@ -92,7 +93,7 @@ def create_blueprint(collector: Collector, logins: LoginSessions | None) -> Blue
         response.headers["Allow"] = "GET, PUT, DELETE" if may_write else "GET"
         is_stale = answer.headers.get("vaultdb-consistency") == "stale"  # Log time does not advance without a leader.
         if (deadline_ms := answer.headers.get("vaultdb-expires-at")) and not is_stale:
-            now_ms = _log_time_ms(await _forward(collector, "GET", "/status"))
+            now_ms = await _log_time_ms(collector, answer.headers["vaultdb-node"])
             response.headers["Vaultdb-Ttl-Ms"] = str(max(0, int(deadline_ms) - now_ms))
         return response
 
@@ -202,14 +203,14 @@ def _response(answer: Response) -> flask.Response:
     return flask.Response(answer.body, answer.status, {"content-type": "application/octet-stream"} | headers)
 
 
-def _log_time_ms(answer: Response) -> int:
-    """Return the current time of the cluster's replicated clock, by which keys expire, from a /status response.
+async def _log_time_ms(collector: Collector, quoted_name: str) -> int:
+    """Return the current time of the cluster's replicated clock, by which keys expire, on the node with this name.
 
     Raises Unavailable if it is missing, because editing the key would otherwise drop its TTL.
     """
-    try:
-        return int(json.loads(answer.body)["consensus"]["log_time_ms"])
-    except (ValueError, KeyError, TypeError) as error:
-        raise Unavailable(
-            "cannot compute the TTL of this key because the cluster's current time is unavailable; try again"
-        ) from error
+    for node in collector.nodes:
+        if quote(node.address.name) == quoted_name:
+            with suppress(NoAnswer), closing(_client(collector, node, limits.KEY_TIMEOUT_MS)) as client:
+                if (time_ms := (await client.fetch()).log_time_ms) is not None:
+                    return time_ms
+    raise Unavailable("cannot compute the TTL of this key because the cluster's current time is unavailable; try again")

@@ -37,7 +37,10 @@ def create_blueprint(logins: LoginSessions) -> Blueprint:
 
     def with_cookie(value: str, max_age: int | None = None) -> Response:
         response = Response(status=204)
-        response.set_cookie(_COOKIE_NAME, value, max_age, secure=logins.has_tls, httponly=True, samesite="Strict")
+        # Without a path, the cookie applies to /api, also if a proxy serves that below a path of its own.
+        response.set_cookie(
+            _COOKIE_NAME, value, max_age, path=None, secure=logins.has_tls, httponly=True, samesite="Strict"
+        )
         return response
 
     return blueprint

@@ -102,7 +102,7 @@ def create_blueprint(feed: StateFeed, logins: LoginSessions | None) -> Blueprint
         since = feed.version_at(request.headers.get("Last-Event-ID") or request.args.get("since", ""))
         events = while_logged_in(feed.events(since), session_id())
         await streams.acquire()
-        return StreamResponse(events, streams.release, content_type="text/event-stream")
+        return StreamResponse(events, streams.release, mimetype="text/event-stream")
 
     async def while_logged_in(events: AsyncIterator[bytes], session: str) -> AsyncIterator[bytes]:
         with contextlib.suppress(Unauthorized):

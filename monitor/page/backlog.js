@@ -32,7 +32,7 @@ export class Backlog {
 
   async load(prefix) {
     const asked = (this.#asked += 1);
-    const { lists = [], groups = [], complete } = await readJson("/api/keys", { prefix, backlog: true }).catch((refusal) => {
+    const { lists = [], groups = [], complete } = await readJson("api/keys", { prefix, backlog: true }).catch((refusal) => {
       if (refusal.status === undefined) throw refusal;
       return {}; // the list of keys shows why reads fail
     });

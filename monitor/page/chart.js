@@ -13,7 +13,7 @@ const DASHES = ["", "7 3", "2 3", "8 3 2 3", "4 4"]; // lines differ in dashes t
 export class LineChart {
   #main; // { name, of: (sample) → its value or null }
   #parts; // (sample) → a value or null for each thin line
-  #names; // the names of the thin lines, or null if there is one for each node
+  #names; // the names of the thin lines, or (the names of the nodes) → those names
   #format; // (value) → text
   #scaleMin; // the axis reaches at least this value, so that insignificant changes look small
   #title;
@@ -29,7 +29,7 @@ export class LineChart {
   #cursorMs = null;
   #data = { samples: [], names: [], windowMs: 300000, nowMs: 0, marks: [], pollMs: 1000 };
 
-  constructor(panel, { main, parts, names = null, format, scaleMin = 1, onCursor }) {
+  constructor(panel, { main, parts, names = (nodes) => nodes, format, scaleMin = 1, onCursor }) {
     this.#main = main;
     this.#parts = parts;
     this.#names = names;
@@ -72,7 +72,7 @@ export class LineChart {
   }
 
   get #lines() {
-    return this.#names ?? this.#data.names;
+    return Array.isArray(this.#names) ? this.#names : this.#names(this.#data.names);
   }
 
   #visible() {

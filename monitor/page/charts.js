@@ -6,7 +6,7 @@ import { bytes, compact, milliseconds, percent } from "./format.js";
 import { LAG_NOTABLE } from "./state.js";
 
 // The positions in a sample, see monitor/report.py.
-const [WRITES, READS, LAG, WRITE_MS, READ_MS, FAILURES, NODE_WRITE_MS, NODE_READ_MS, CPU, MEMORY, DATA] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
+const [WRITES, READS, LAG, WRITE_MS, READ_MS, FAILURES, NODE_WRITE_MS, NODE_READ_MS, CPU, MEMORY, DATA, KEYS] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
 const STAGES = ["p99 queued", "p99 leader’s disk", "p99 majority", "p99 applied"]; // in the order of STAGES in monitor/load.py
 
 const byNode = (place, name, of) => ({ main: { name, of: (sample) => of(sample[place]) }, parts: (sample) => sample[place], format: compact });
@@ -18,7 +18,11 @@ const latency = (place, names) => ({
 });
 
 export const CLUSTER_CHARTS = [
-  { id: "chart-writes", title: "Writes per second", ...byNode(WRITES, "total", sum) },
+  {
+    id: "chart-writes", title: "Writes per second", ...byNode(WRITES, "total", sum),
+    names: (nodes) => [...nodes, "keys changed"],
+    parts: (sample) => [...sample[WRITES], median(sample[KEYS])], // all nodes change the same keys, but one may be catching up
+  },
   { id: "chart-write-latency", title: "Write latency", ...latency(WRITE_MS, STAGES) },
   { id: "chart-failures", title: "Failures per second", ...byNode(FAILURES, "total", sum), names: ["errors", "refusals"] },
   { id: "chart-reads", title: "Reads per second", ...byNode(READS, "total", sum) },
@@ -74,6 +78,11 @@ export class Charts {
 export function sum(values) {
   const known = values.filter((value) => value !== null);
   return known.length ? known.reduce((a, b) => a + b, 0) : null;
+}
+
+function median(values) {
+  const known = values.filter((value) => value !== null).sort((a, b) => a - b);
+  return known[Math.floor(known.length / 2)] ?? null;
 }
 
 function most(values) {

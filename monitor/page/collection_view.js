@@ -130,7 +130,7 @@ export class CollectionView {
   async #fetch(start) {
     const asked = (this.#asked += 1);
     this.#start = start;
-    const page = await readJson("/api/key/elements", { key: this.#key, ...start, limit: PAGE_ELEMENTS }).catch((refusal) => refusal);
+    const page = await readJson("api/key/elements", { key: this.#key, ...start, limit: PAGE_ELEMENTS }).catch((refusal) => refusal);
     if (asked !== this.#asked) return;
     this.#isCurrent = !(page instanceof Error);
     show(this.#fault, this.#isCurrent ? "" : fault(page));

@@ -69,7 +69,7 @@ export class KeyHistory {
     const number = ++this.#requested;
     let history;
     try {
-      history = await readJson("/api/key/history", { key, limit: ROWS, ...(revision === null ? momentOf(at) : { revision }) });
+      history = await readJson("api/key/history", { key, limit: ROWS, ...(revision === null ? momentOf(at) : { revision }) });
     } catch (refusal) {
       this.#notes.replaceChildren(fault(refusal));
       return;

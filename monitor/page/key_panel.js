@@ -2,7 +2,7 @@
 // A change only succeeds if the key still has the revision that is shown, so updates pause while the user makes one.
 
 import { CollectionView, smallHashOf, summaryOf, typeName } from "./collection_view.js";
-import { h, text } from "./dom.js";
+import { h, message, text } from "./dom.js";
 import { bytes as size, duration, integer } from "./format.js";
 import { KeyHistory } from "./key_history.js";
 import { ask, fault, momentOf, read, readJson } from "./key_requests.js";
@@ -17,7 +17,7 @@ export class KeyPanel {
   #place;
   #row;
   #onChange;
-  #now = null; // the value being shown: {bytes, revision, isHash, endsMs, lease, mayWrite}
+  #now = null; // the value being shown: {bytes, revision, isHash, endsMs, lease, mayWrite, isEditingOff}
   #asked = 0;
   #isForbidden = false;
   #history;
@@ -33,6 +33,7 @@ export class KeyPanel {
   #download = button("Download");
   #edit = button("Edit …");
   #remove = button("Delete …", "key-delete");
+  #editingOff = message(h("p", { class: "note key-hint" }), "Editing is off. To turn it on, set `writes = true` under `[monitor]` in the configuration, and restart the monitor. The cluster must use tokens, which `vaultdb config init --secure` sets up.");
   #field = h("textarea", { id: "key-value", rows: "8", spellcheck: "false", autocapitalize: "none" });
   #form;
   #content;
@@ -51,7 +52,7 @@ export class KeyPanel {
     this.#form = h("form", { class: "key-form", hidden: true }, h("label", { for: "key-value" }, "New value"), this.#field,
       h("div", { class: "key-tools" }, h("button", { type: "submit", class: "tool" }, "Save"), cancel, h("span", { class: "note" }, "Updates pause while you edit.")));
     const facts = Object.entries(this.#facts).map(([term, fact]) => h("div", {}, h("dt", {}, term), fact));
-    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#collection.root, this.#stored, this.#value.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#form);
+    this.#content = h("div", { hidden: true }, h("dl", { class: "key-facts" }, ...facts), this.#collection.root, this.#stored, this.#value.root, h("div", { class: "key-tools" }, download, this.#edit, this.#remove), this.#editingOff, this.#form);
     this.#note.append(this.#writeFault, this.#readFault);
     this.root = h("div", {}, this.#head, this.#note, this.#before, this.#content, row ? "" : this.#history.root);
     download.addEventListener("click", () => save(this.#now.bytes, place.key));
@@ -102,7 +103,7 @@ export class KeyPanel {
     const { key, at } = this.#place;
     let [now, problem] = [null, ""];
     try {
-      const answer = await read("/api/key", { key, ...momentOf(at) });
+      const answer = await read("api/key", { key, ...momentOf(at) });
       const [ttl, lease, allowed] = ["vaultdb-ttl-ms", "vaultdb-lease", "allow"].map((name) => answer.headers.get(name));
       const isCurrent = !at && answer.headers.get("vaultdb-consistency") !== "stale";
       const found = {
@@ -111,6 +112,7 @@ export class KeyPanel {
         endsMs: isCurrent ? ttl && Date.now() + Number(ttl) : undefined,
         lease,
         mayWrite: isCurrent && allowed?.includes("PUT"),
+        isEditingOff: allowed === "GET",
       };
       now = { ...found, isHash: found.revision === this.#now?.revision ? this.#now.isHash : await this.#isHash(found) };
     } catch (refusal) {
@@ -129,7 +131,7 @@ export class KeyPanel {
     // The end of a range cannot be longer than a key, but a key of the maximum length is the prefix of no other.
     const range = new TextEncoder().encode(key).length < KEY_BYTES_MAX ? { start: key, end: `${key}\0` } : { prefix: key };
     try {
-      const { keys } = await readJson("/api/keys", { ...range, type: "string", keys_only: true, ...momentOf(at, "at_revision") });
+      const { keys } = await readJson("api/keys", { ...range, type: "string", keys_only: true, ...momentOf(at, "at_revision") });
       return keys[0]?.revision !== revision;
     } catch (refusal) {
       if (refusal.status === 400) return true; // a node before release 0.6.0 has neither this search nor such strings
@@ -149,6 +151,7 @@ export class KeyPanel {
     const summary = summaryOf(words) ?? (now.isHash ? smallHashOf(words) : null);
     const hasTable = Boolean(summary) && !this.#row && !this.#place.at; // elements have no history
     const hasElements = hasTable && "bytes" in summary; // a small hash is also an ordinary value
+    this.#editingOff.hidden = !now.isEditingOff;
     this.#remove.hidden = !now.mayWrite;
     text(this.#remove, hasElements ? "Delete the whole key …" : "Delete …");
     this.#edit.hidden = !now.mayWrite || hasElements;
@@ -196,7 +199,7 @@ export class KeyPanel {
     const binding = method === "PUT" && (lease ? { lease } : endsMs && { ttl_ms: Math.max(1, endsMs - Date.now()) });
     this.#writeFault.replaceChildren();
     try {
-      await ask("/api/key", { key: this.#place.key, ...binding }, { method, body: value, headers: { "If-Match": `"${revision}"` } });
+      await ask("api/key", { key: this.#place.key, ...binding }, { method, body: value, headers: { "If-Match": `"${revision}"` } });
       this.#onChange(method === "DELETE");
     } catch (refusal) {
       if (refusal.status !== 412) {

@@ -71,7 +71,7 @@ export const readJson = async (path, parameters) => (await read(path, parameters
 /** Return an element with the message of a Refusal, which may contain a key. Backticks enclose code, except in a missing key. */
 export function explain({ status, message }) {
   const parts = status === 404 ? [message] : message.split(/`([^`]+)`/);
-  return h("span", {}, ...parts.map((part, index) => (index % 2 ? h("code", {}, plain(part)) : plain(part))));
+  return h("span", {}, ...parts.map((part, index) => (index % 2 ? h("code", {}, plain(part)) : plain(part, " "))));
 }
 
 export const fault = (refusal) => h("p", { "data-fault": true }, explain(refusal));

@@ -49,7 +49,7 @@ export class KeySearch {
   async start(query) {
     const restart = { start: "", count: 0, scanned: 0 };
     const search = (this.#search = { query, rows: [], wanted: 0, scanned: 0, cursor: null, restart, total: null, isComplete: false });
-    if (!query.at) readJson("/api/key/usage", { prefix: query.prefix, separators: "/:", limit: 1 }).then((usage) => (search.total = usage), () => {});
+    if (!query.at) readJson("api/key/usage", { prefix: query.prefix, separators: "/:", limit: 1 }).then((usage) => (search.total = usage), () => {});
     await this.#continue();
   }
 
@@ -77,7 +77,7 @@ export class KeySearch {
 
   #request({ query: { prefix, match, type, at }, cursor, restart }, limit) {
     const filter = { ...(match && { match }), ...(type && { type }) };
-    return readJson("/api/keys", cursor ? { cursor, limit } : { ...rangeOf(prefix, restart), ...filter, ...momentOf(at, "at_revision"), limit });
+    return readJson("api/keys", cursor ? { cursor, limit } : { ...rangeOf(prefix, restart), ...filter, ...momentOf(at, "at_revision"), limit });
   }
 
   #showRows() {

@@ -7,7 +7,7 @@ import { Backlog } from "./backlog.js";
 import { previewOfKey, typeName } from "./collection_view.js";
 import { databaseOf, DATABASES, nameIn } from "./databases.js";
 import { h, set, text } from "./dom.js";
-import { Folders } from "./folders.js";
+import { Folders, isOwnKey } from "./folders.js";
 import { integer, utc } from "./format.js";
 import { KeyPanel } from "./key_panel.js";
 import { addressOf, askJson, explain, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
@@ -28,6 +28,8 @@ const labelled = (name, field) => h("div", {}, h("label", { for: field.id }, nam
 export class KeysPage {
   #place = null; // the parsed URL: {prefix, match, type, from, key, bytes, group, at}
   #page = NO_KEYS;
+  #moved = { prefix: null, keys: [] }; // the folder's own keys that its first page has taken over from later ones
+  #foldersLoaded = null;
   #isPaused = false; // true if the list cannot be read again, because it is a search, only a cursor leads to it, or the token may not
   #done = ""; // a message that confirms the user's last action
   #asked = 0;
@@ -139,7 +141,10 @@ export class KeysPage {
     this.#isPaused = this.#turner.hidden = isSearch;
     this.#showPlace();
     for (const part of [this.#keySearch, this.#backlog, this.#folders, this.#tapes]) part.clear();
-    if (!at && !isSearch) for (const part of [this.#backlog, this.#folders]) part.load(prefix);
+    if (!at && !isSearch) {
+      this.#backlog.load(prefix);
+      this.#foldersLoaded = this.#folders.load(prefix);
+    }
     if (!place.bytes) this.#showKey(done !== "");
     this.#fill(NO_KEYS);
     set(this.#state, { "data-fault": null });
@@ -170,7 +175,7 @@ export class KeysPage {
       await action();
     } catch (refusal) {
       if (refusal.status === undefined) throw refusal;
-      const { read } = refusal.status === 403 ? await askJson("/api/key/token", {}).catch(() => ({})) : {};
+      const { read } = refusal.status === 403 ? await askJson("api/key/token", {}).catch(() => ({})) : {};
       if (place !== this.#place) return;
       const isStartPage = read !== undefined && !place.prefix; // the user has not asked for any forbidden key
       const hint = read?.length ? "Choose a prefix to browse." : "Your token has no read access to any keys.";
@@ -188,13 +193,21 @@ export class KeysPage {
   /** Read and show a page. `hasMore` says that there are keys after the requested range. */
   async #fetch(parameters, hasMore = false) {
     const asked = (this.#asked += 1);
-    const page = await readJson("/api/keys", parameters);
+    const page = await readJson("api/keys", parameters);
     if (asked !== this.#asked) return; // a newer search has started
     // The next page starts after a key, which must be UTF-8. Keys after the last UTF-8 key are left to that page.
     const last = page.keys.findLastIndex((row) => row.key !== undefined);
     if (page.more && last >= 0) page.keys.length = last + 1;
     this.#isPaused = "cursor" in parameters || (page.more && last < 0);
     page.more ||= hasMore && last >= 0;
+    const { prefix, from, at } = this.#place;
+    page.isFirst = !from && !("cursor" in parameters);
+    if (page.isFirst && !at) {
+      const room = page.more && last >= 0 ? page.keys.filter((row) => !isOwnKey(prefix, row)).length : 0;
+      const keys = room ? await this.#foldersLoaded.then(() => this.#folders.ownKeysAfter(page.keys[last].key, room)) : [];
+      if (asked !== this.#asked) return;
+      this.#moved = { prefix, keys };
+    }
     this.#showKeys(page, page.more ? "No keys found so far. Click Next to continue the search." : "No keys found.");
   }
 
@@ -204,14 +217,25 @@ export class KeysPage {
     if (this.#place.bytes) this.#panel?.showRow(this.#binaryRow);
     set(this.#state, { "data-fault": null });
     this.#rights.replaceChildren();
-    text(this.#state, this.#done + (page.keys.length ? "" : none));
+    const empty = page.keys.length ? "The keys of this page are listed on the first page." : none;
+    text(this.#state, this.#done + (this.#rows.length ? "" : empty));
+  }
+
+  /** The rows of the page, with the folder's own keys before those of its subfolders. */
+  get #rows() {
+    const { prefix, match, type, at } = this.#place;
+    const { keys, isFirst } = this.#page;
+    if (match || type) return keys;
+    const moved = !at && this.#moved.prefix === prefix ? this.#moved.keys : [];
+    const rows = [...keys.filter((row) => !moved.some(({ key }) => key === row.key)), ...(isFirst ? moved : [])];
+    return rows.sort((one, other) => isOwnKey(prefix, other) - isOwnKey(prefix, one));
   }
 
   #fill(page) {
     const { from, at } = this.#place;
     this.#page = page;
-    this.#table.update(page.keys);
-    const count = page.keys.length;
+    this.#table.update(this.#rows);
+    const count = this.#rows.length;
     text(this.#revision, count ? `${integer(count)} ${count === 1 ? "key" : "keys"}${page.more || from ? " on this page" : ""}, at revision ${integer(page.revision)}` : "");
     text(this.#back, at ? "← First" : "← Previous"); // an earlier state cannot be scanned backwards
     this.#back.disabled = !from;
@@ -237,7 +261,7 @@ export class KeysPage {
 
   async #goBack() {
     const { prefix, from, at } = this.#place;
-    const before = at ? NO_KEYS : await readJson("/api/keys", { ...rangeOf(prefix, { end: from }), reverse: true, keys_only: true, limit: ROWS });
+    const before = at ? NO_KEYS : await readJson("api/keys", { ...rangeOf(prefix, { end: from }), reverse: true, keys_only: true, limit: ROWS });
     const first = before.keys.findLast((row) => row.key !== undefined);
     location.hash = addressOf({ prefix, from: before.more && first ? first.key : "", at });
   }
@@ -278,7 +302,7 @@ export class KeysPage {
   #showKey(isChosen) {
     const place = this.#place;
     const row = this.#binaryRow;
-    this.#table.update(this.#page.keys);
+    this.#table.update(this.#rows);
     this.#panel = place.key || row ? new KeyPanel({ place, row, title: this.#nameOf(place), onChange: (isDeleted) => this.#changed(isDeleted) }) : null;
     this.#chosen.hidden = !this.#panel;
     this.#chosen.replaceChildren(this.#panel?.root ?? "");

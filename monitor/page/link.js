@@ -50,7 +50,7 @@ export class MonitorLink {
   #open() {
     this.#stream?.close();
     this.#streamOpenedAt = performance.now();
-    this.#stream = new EventSource(this.#url("/api/stream"));
+    this.#stream = new EventSource(this.#url("api/stream"));
     this.#stream.onmessage = (message) => this.#deliver(JSON.parse(message.data), "live");
   }
 
@@ -70,7 +70,7 @@ export class MonitorLink {
     this.#fetching = true;
     this.#fetchedAt = performance.now();
     try {
-      const answer = await fetch(this.#url("/api/state"), { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+      const answer = await fetch(this.#url("api/state"), { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
       if (answer.status === 401 && !this.#stream) { // if there is a stream, the user has logged in meanwhile
         this.#heardAt = performance.now();
         this.#onLocked();

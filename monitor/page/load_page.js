@@ -86,7 +86,7 @@ export class LoadPage {
   async load() {
     let load = NOTHING;
     try {
-      load = await askJson("/api/load", {});
+      load = await askJson("api/load", {});
       text(this.#state, `Averages over the last ${integer(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
       const missing = Object.keys(load.missing);
       const reasons = [...new Set(Object.values(load.missing))];

@@ -13,7 +13,7 @@ export function startLogin(onLogin) {
     const token = field.value;
     field.value = "";
     try {
-      const answer = await post("/api/login", { token });
+      const answer = await post("api/login", { token });
       text(byId("login-fault"), answer.ok ? "" : (await answer.json()).detail);
       if (!answer.ok) return;
       byId("login").close();
@@ -24,7 +24,7 @@ export function startLogin(onLogin) {
   });
   byId("login").addEventListener("cancel", (event) => event.preventDefault()); // the page is empty without a login
   byId("logout-button").addEventListener("click", async () => {
-    await post("/api/logout", {});
+    await post("api/logout", {});
     location.reload();
   });
 }
@@ -38,7 +38,7 @@ export async function showUser(isLoggedIn) {
   } else if (needsName) {
     needsName = false;
     try {
-      text(byId("user"), `Logged in as ${(await askJson("/api/key/token", {})).name}`);
+      text(byId("user"), `Logged in as ${(await askJson("api/key/token", {})).name}`);
     } catch (refusal) {
       needsName = refusal.status !== 403; // the next report tries again
     }

@@ -28,7 +28,7 @@ export class Past {
 
   async #ask(minutes, key) {
     try {
-      const answer = await fetch(`/api/history?minutes=${minutes}`, { signal: AbortSignal.timeout(RENEW_MS) });
+      const answer = await fetch(`api/history?minutes=${minutes}`, { signal: AbortSignal.timeout(RENEW_MS) });
       if (!answer.ok) return;
       const found = await answer.json();
       if (key !== this.#key) return;

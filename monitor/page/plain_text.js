@@ -22,11 +22,15 @@ export function textOf(bytes) {
   }
 }
 
-/** Return an element with the escaped text, isolated from the surrounding text direction. Characters in `kept` are not escaped. */
-export function plain(text, kept = " ") {
-  const parts = [""];
-  for (const character of text) {
-    const isEscape = INVISIBLE.test(character) && !kept.includes(character);
+/**
+ * Return an element with the escaped text, isolated from the surrounding text direction. Characters in `kept` are not
+ * escaped. By default, those are the spaces, except for one at either end.
+ */
+export function plain(text, kept = null) {
+  const [parts, characters] = [[""], [...text]];
+  for (const [index, character] of characters.entries()) {
+    const isInside = index > 0 && index < characters.length - 1;
+    const isEscape = INVISIBLE.test(character) && !(kept ?? (isInside ? " " : "")).includes(character);
     if (isEscape !== (parts.length % 2 === 0)) parts.push("");
     parts[parts.length - 1] += isEscape ? `\\u{${character.codePointAt(0).toString(16)}}` : character;
   }
@@ -38,8 +42,8 @@ export const nameOf = ({ key, bytes }) => (bytes ? h("bdi", { class: "escape" },
 
 /** Return a one-line preview of a value for the key list. */
 export function preview({ value, value_base64: base64 }) {
-  if (value !== undefined) return plain(value.slice(0, 200));
-  return h("bdi", { class: "escape" }, hexDigits(bytesOf(base64.slice(0, 80))));
+  if (value !== undefined) return plain(value.length > 200 ? `${beginning(value, 200)}…` : value);
+  return h("bdi", { class: "escape" }, hexDigits(bytesOf(base64.slice(0, 80))) + (base64.length > 80 ? " …" : ""));
 }
 
 /** Convert an element of a collection, which is a string or {base64}, to a row. */
@@ -57,7 +61,8 @@ export function representations(bytes) {
   return /[^\P{Cc}\t\n\r]/u.test(text) ? [hex, plainText] : [plainText, hex];
 }
 
-const cut = (text) => [text.slice(0, SHOWN_MAX), text.length > SHOWN_MAX];
+const beginning = (text, length) => text.slice(0, length).replace(/\p{Cs}$/u, ""); // without half a character
+const cut = (text) => [beginning(text, SHOWN_MAX), text.length > SHOWN_MAX];
 
 function isDocument(text) {
   if (!/^\s*[[{]/.test(text)) return false;

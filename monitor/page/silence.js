@@ -29,7 +29,7 @@ export function startSilences() {
     const { node, isSilenced } = subject;
     const body = JSON.stringify(isSilenced ? { node } : { node, duration_ms: 60000 * byId("silence-minutes").value, reason: byId("silence-reason").value });
     try {
-      await ask("/api/silences", {}, { method: isSilenced ? "DELETE" : "POST", headers: { "Content-Type": "application/json" }, body });
+      await ask("api/silences", {}, { method: isSilenced ? "DELETE" : "POST", headers: { "Content-Type": "application/json" }, body });
       byId("silence").close();
     } catch (refusal) {
       message(byId("silence-fault"), refusal.message);

@@ -70,7 +70,7 @@ export class StreamGroups {
   async refresh() {
     const [asked, group] = [(this.#asked += 1), this.#selected];
     if (group === null) return;
-    const page = await readJson("/api/key/elements", { key: this.#key, group, limit: PENDING_ROWS }).catch((refusal) => refusal);
+    const page = await readJson("api/key/elements", { key: this.#key, group, limit: PENDING_ROWS }).catch((refusal) => refusal);
     if (asked !== this.#asked || group !== this.#selected) return;
     show(this.#head, h("span", {}, "Group ", previewOf(group)));
     show(this.#fault, page instanceof Error ? fault(page) : "");

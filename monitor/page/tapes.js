@@ -55,7 +55,7 @@ export class Tapes {
     const tapes = all.slice(0, TAPES_MAX);
     if (all.length > TAPES_MAX) notes.add(`Only the first ${TAPES_MAX} tapes are shown.`);
     const { results } = tapes.length && !reads.staleNode
-      ? await askJson("/api/key/tapes", tapes.map((tape) => ["prefix", tape])).catch(noting("The last entries are", { results: [] }))
+      ? await askJson("api/key/tapes", tapes.map((tape) => ["prefix", tape])).catch(noting("The last entries are", { results: [] }))
       : { results: [] };
     if (asked !== this.#asked) return;
     const rows = tapes.flatMap((tape, index) => {
@@ -71,7 +71,7 @@ export class Tapes {
   async #scan(prefix) {
     if (this.#forbidden.has(prefix)) throw this.#forbidden.get(prefix);
     try {
-      return await readJson("/api/keys", { prefix, limit: CONSUMERS_MAX });
+      return await readJson("api/keys", { prefix, limit: CONSUMERS_MAX });
     } catch (refusal) {
       if (refusal.status === 403) this.#forbidden.set(prefix, refusal);
       throw refusal;

@@ -121,7 +121,7 @@ def test_stream_follows_and_resumes() -> None:
         stage.poll()
         reader = Exchange(stage.app, "GET", "/api/stream")
         start = await reader.head()
-        assert start[1]["content-type"] == "text/event-stream"
+        assert start[1]["content-type"] == "text/event-stream; charset=utf-8"
         assert (await reader.event())[1]["full"]
         stage.poll()
         position, second = await reader.event()

@@ -153,6 +153,26 @@ def test_leader_killed_then_replaced(script: ScriptedCluster) -> None:
     assert script.summary()["condition"] == "impaired"
 
 
+@pytest.mark.parametrize(("polls", "length"), [(0, "about 140 ms"), (1, "about 140 ms"), (3, "3.0 s")])
+def test_a_new_leader_reports_a_short_outage(script: ScriptedCluster, polls: int, length: str) -> None:
+    script.poll()
+    script.elect(None, 3)
+    script.poll(polls)
+    script.elect(2, 4)
+    answer: Any = script.answers[2]
+    answer["consensus"]["elected_after_ms"] = 140
+    assert f"node0 → node2 is the new leader, term 3 → 4; there was no leader for {length}" in script.poll()
+    assert not any("new leader" in text or "leads" in text for text in script.poll())
+
+
+def test_the_charts_count_the_keys_of_large_writes(script: ScriptedCluster) -> None:
+    answer: Any = script.answers[0]
+    for written, deleted in (10, 0), (5_010, 200):
+        answer["storage"]["counters"] = {"keys_written_total": written, "keys_deleted_total": deleted}
+        script.poll()
+    assert script.report()["samples"][-1][12][0] == 5_200
+
+
 def test_paused_old_leader_does_not_hide_the_new_one(script: ScriptedCluster) -> None:
     """If two nodes claim to be the leader, the one with the higher term wins. Planted bug: the first claim wins."""
     script.poll()
@@ -353,7 +373,7 @@ def test_each_node_has_its_own_chart_values_and_the_newest_backup_is_reported(sc
     script.api(1, times=times(write_answered=[12.0] * 100))
     script.answers[4] = "refused"
     script.poll()
-    write_p99, _, cpu, memory, data = script.report()["samples"][-1][7:]
+    write_p99, _, cpu, memory, data, _ = script.report()["samples"][-1][7:]
     assert [ms is not None for ms in write_p99] == [False, True, False, False, False]
     assert (cpu[0], memory[0], data) == (1.6, 24_800_000, [7_000_000] * 4 + [None])
     assert script.report()["backup"] == {"directory": "/backups", "created_ms": 900, "fault": ""}

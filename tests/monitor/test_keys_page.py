@@ -120,6 +120,36 @@ def test_keys_are_listed_in_pages(keys_cluster: KeysCluster, watched_page: Watch
     assert rows.all_inner_texts() == first
 
 
+def test_own_keys_come_first_and_folders_can_be_sorted(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page, own = watched_page.page, ["own/b", "own/d", "own/z"]
+    nested = ["own/a/1", *(f"own/c/{number:02}" for number in range(60)), "own/e:1", "own/e:2"]
+    keys_cluster.client.put_many(dict.fromkeys(own + nested, b"1"))
+    keys_cluster.open(watched_page, "?prefix=own/", ROOT_TOKEN)
+    watched_page.wait_for_text(".keys-list tbody", "own/z")
+    rows, folders = page.locator(".keys-list tbody th"), page.locator(".folders tbody th")
+    assert folders.all_inner_texts() == ["own/c/", "own/e:", "own/a/"]
+    page.get_by_role("button", name="Sort by name").click()
+    assert folders.all_inner_texts() == ["own/a/", "own/c/", "own/e:"]
+    first = rows.all_inner_texts()
+    page.get_by_role("button", name="Next").click()
+    watched_page.wait_for_text(".keys-list tbody", "own/e:2")
+    assert first + rows.all_inner_texts() == own + nested
+
+
+def test_text_is_shown_unchanged_below_a_proxy_path(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
+    page, base = watched_page.page, f"{keys_cluster.url}/vaultdb/"
+    urls: list[str] = []
+    page.on("request", lambda request: urls.append(request.url))
+    page.route(f"{base}**", lambda route: route.continue_(url=route.request.url.replace("/vaultdb/", "/")))
+    keys_cluster.client.put_many({"text/AAPL  261218C ": "Société   Å".encode(), "text/b": ("x" + "😀" * 100).encode()})
+    page.goto(f"{base}#/keys?prefix=text/")
+    keys_cluster.log_in(watched_page, ROOT_TOKEN)
+    watched_page.wait_for_text(".keys-list tbody", "Société")
+    cells = page.locator(".keys-list tbody bdi").all_inner_texts()
+    assert cells == ["text/AAPL  261218C\\u{20}", "Société   Å", "text/b", "x" + "😀" * 99 + "…"]
+    assert [url for url in urls if not url.startswith(base)] == []
+
+
 def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     page, binary = watched_page.page, b"\xff\x00"
     with RedisClient(keys_cluster.redis) as redis:
@@ -419,4 +449,5 @@ def test_an_open_cluster_needs_no_token(free_port: int, watched_page: WatchedPag
             choose(watched_page, "price")
             watched_page.page.wait_for_selector("text=History")
             assert watched_page.page.get_by_role("button", name="Edit").count() == 0
+            watched_page.wait_for_text(".keys-chosen", "Editing is off. To turn it on, set writes = true")
             assert watched_page.errors == []

@@ -54,7 +54,7 @@ def test_the_data_of_the_monitor_page_requires_a_login() -> None:
         status, cookie = await page.log_in("vault_good")
         assert status == 204
         name, *terms = cookie.split("; ")
-        assert sorted(terms) == ["HttpOnly", "Path=/", "SameSite=Strict"]
+        assert sorted(terms) == ["HttpOnly", "SameSite=Strict"]
         assert "vault_good" not in cookie
         assert (await page.request("GET", "/api/state", cookie=f"other=1; {name}"))[0] == 200
         stream = Exchange(page.app, "GET", "/api/stream", cookie=name)

@@ -47,3 +47,16 @@ def test_the_backoff_never_exceeds_an_election_timeout() -> None:
     among = timers()
     for _ in range(50):
         assert waits(20, among)[1] < 400
+
+
+def test_a_winner_knows_how_long_it_was_without_a_leader() -> None:
+    restarted, follower = timers()[:2]
+    follower.tick(50)
+    follower.heard_leader()
+    for timer in restarted, follower:
+        timer.tick(3)
+        timer.lost_leader()
+        timer.reset()
+        timer.tick(4)
+        timer.won()
+    assert (restarted.won_after_ticks, follower.won_after_ticks) == (None, 7)

@@ -75,6 +75,7 @@ class Components:
         self.snapshot_receiver = interfaces.snapshot_receiver
         self.scrub = interfaces.scrub
         self.time = IterationTime()
+        self.tick_ms = node.config.raft.tick_ms
         self.leader_changes_total = 0
         self._init_membership(node, interfaces, ids)
         self._init_disk(node, interfaces)

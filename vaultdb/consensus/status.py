@@ -31,6 +31,7 @@ def consensus_status(parts: Components) -> dict[str, Any]:
         peer: (parts.time.now_ns - since_ns) // NS_PER_MS for peer, since_ns in parts.disconnected_ns.items()
     }
     return _raft_status(parts.raft, parts.log, parts.storage) | {
+        "elected_after_ms": None if (ticks := parts.raft.won_after_ticks) is None else ticks * parts.tick_ms,
         "read_lease": {
             "held": parts.lease.is_held,
             "holders": parts.raft.lease_holders,

@@ -87,6 +87,7 @@ class NodeStatus:
         self.last_term = consensus.last_term if "last_term" in consensus.model_fields_set else None
         self.log_bytes, self.transfers, self.archive = consensus.log_bytes, consensus.transfers, consensus.archive
         self.holds_lease = None if consensus.read_lease is None else consensus.read_lease.held
+        self.elected_after_ms, self.log_time_ms = consensus.elected_after_ms, consensus.log_time_ms
         self.lease_waits_total = _count(consensus.counters.get("lease_waits_total"))
 
         self.members = members = consensus.membership or Members.from_json({})
@@ -98,6 +99,8 @@ class NodeStatus:
         storage = status.storage or StorageStatus.from_json({})
         self.state_hashes, self.flushed_index = storage.state_hashes, storage.flushed_index
         self.keys_estimate, self.keys_exact = storage.keys_estimate, storage.keys_exact
+        written, deleted = (_count(storage.counters.get(f"keys_{verb}_total")) for verb in ("written", "deleted"))
+        self.keys_changed_total = None if written is None else written + (deleted or 0)
         self.data_bytes = _count(storage.rocksdb.get("sst_bytes"))
         """The size of the database's files. Memtables are left out, because their size drops with every flush."""
 

@@ -246,7 +246,7 @@ class ConsensusStatus(_Part):
         "flushed_index", "last_term", "log_base_index", "log_segments", "log_bytes", "uncommitted_bytes", "has_lease",
         "transferring", "read_lease", "disk_free_bytes", "disk_full", "sync", "lost_data", "awaited_cluster_id",
         "foreign", "address_faults", "membership", "transfers", "snapshot_failure", "log_scrub", "archive", "times",
-        "loop", "counters", "log_time_ms",
+        "loop", "counters", "log_time_ms", "elected_after_ms",
     )  # fmt: skip
 
     role: str = _field("The node's Raft role.", "")
@@ -264,6 +264,7 @@ class ConsensusStatus(_Part):
     uncommitted_bytes: Count = _field("The size of the entries that are not committed yet.", 0)
     has_lease: StrictBool = _field("Whether the node holds the leader lease.", False)
     transferring: Count | None = _field("The id of the node to which leadership is being transferred.")
+    elected_after_ms: Count | None = _field("How long the node had heard no leader when it last won an election.")
     read_lease: ReadLease | Absent = None
     disk_free_bytes: Count | None = _field("The free space on the log's disk.")
     disk_full: StrictBool = _field("Whether the disk is too full to accept writes.", False)

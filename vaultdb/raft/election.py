@@ -43,6 +43,10 @@ class ElectionTimer:
         """The ticks for which this node must still keep its promise to the leader to vote for no other node."""
         self._span = config.unreachable_ticks_max
         """The range, in ticks, of the random delay before this node campaigns again after a split vote."""
+        self._leaderless_ticks: int | None = None
+        """The ticks since this node last heard a leader or was one, or None if it has known none."""
+        self.won_after_ticks: int | None = None
+        """The value of `_leaderless_ticks` when this node last won an election. It is only reported."""
         self.reset()
 
     @property
@@ -62,6 +66,8 @@ class ElectionTimer:
         """Advance by `ticks`, and return whether it is time to campaign."""
         self._elapsed += ticks
         self._silent_ticks += ticks
+        if self._leaderless_ticks is not None:
+            self._leaderless_ticks += ticks
         if self._promised_ticks:
             self._promised_ticks = max(0, self._promised_ticks - ticks)
         return self._elapsed >= self._timeout
@@ -73,7 +79,7 @@ class ElectionTimer:
         self._timeout = shortest + int(self._rng.random() * (self._config.election_ticks_max - shortest))
 
     def heard_leader(self) -> None:
-        self._silent_ticks = 0
+        self._silent_ticks = self._leaderless_ticks = 0
         self._span = self._config.unreachable_ticks_max
         self.reset()
 
@@ -89,6 +95,7 @@ class ElectionTimer:
         """Record that this node has become the leader. This resets the delay after split votes, and ends any lease that
         this node granted to the previous leader.
         """
+        self.won_after_ticks, self._leaderless_ticks = self._leaderless_ticks, 0
         self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max
 

@@ -466,6 +466,11 @@ class RaftNode:
         return replication.lease_length.lease_us if replication is not None and replication.is_leasing else 0
 
     @property
+    def won_after_ticks(self) -> int | None:
+        """How long this node had been without a leader when it last won an election, or None if that is unknown."""
+        return self._protocol.timer.won_after_ticks
+
+    @property
     def lease_lapses(self) -> int:
         """How often this node, as the leader, has had to wait with a commit until a read lease ended."""
         return self._protocol.lease_lapses
