@@ -189,7 +189,7 @@ def test_page_follows_the_members(cluster: FakeCluster, free_port: int, watched_
             names = page.locator("#nodes .node-name").all_inner_texts()
             assert names == ["node0", "node2", "node3", "node4"]
             assert "hue-1" in (page.locator('[data-node="node2"] .node-name').get_attribute("class") or "")
-            assert page.locator("#chart-writes .legend li").count() == 5
+            assert page.locator("#chart-writes .legend li").count() == 6
             assert watched_page.errors == []
     finally:
         joined.stop()

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from vaultdb.cluster.provisioning.authority import CertificateAuthority
 from vaultdb.errors import ConfigInvalid
 from vaultdb.net import tokens
-from vaultdb.net.certificates import CertificateAuthority
 from vaultdb.net.tls import Trust
 
 
