@@ -129,6 +129,7 @@ PURE_MODULES = {
     "typing",
     "vaultdb",
     "zlib",
+    "hashlib",
 }
 
 ONLY_IN = {

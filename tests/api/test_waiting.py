@@ -21,7 +21,6 @@ from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.auth.token_table import AccessToken
-from vaultdb.api.model.holds import hash_held_keys
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import write, write_all
 from vaultdb.api.model.results import ReadValues
@@ -29,6 +28,7 @@ from vaultdb.api.model.token_requests import RoleSpec
 from vaultdb.api.resp.txn import attempt
 from vaultdb.errors import BrokenInvariant, Busy, Unauthorized, Unavailable, Unknown
 from vaultdb.kv import commands
+from vaultdb.kv.turns import hash_held_keys
 
 stalls = test_progress.stalls
 

@@ -58,12 +58,19 @@ class ListeningNode(MemoryNode):
             assert isinstance(outcome, WriteResult), outcome
             values[outcome.revision] = value
 
+    def write(self, command: commands.Command, timeout_s: float) -> WriteResult:
+        future: Future[list[WriteOutcome]] = Future()
+        self._loop.call_soon_threadsafe(self._api.propose, [command], future.set_result)
+        (outcome,) = future.result(timeout_s)
+        assert isinstance(outcome, WriteResult), outcome
+        return outcome
+
     async def _listen(self) -> None:
         messages = PubSubBroker(self._api.revision, self._api.changes)
         self._redis = RedisConnections(
             cast(Node, self._api), messages, RedisServerIdentity("node0", "model", "0", HOST, 0, 1), 100, 600_000
         )
-        messages.on_change = lambda: None  # Storing the number of subscribers would add revisions at random moments.
+        messages.on_change = lambda: None  # Otherwise, the records of keyspace events would add revisions.
         self._servers = [
             await self._loop.create_server(self._connections, sock=self._listeners[0]),
             await self._loop.create_server(self._redis, sock=self._listeners[1]),

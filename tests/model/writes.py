@@ -45,8 +45,10 @@ from tests.model.redis_commands import (
 )
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from vaultdb import AsyncClient, errors, limits
+from vaultdb.api.model.holds import with_hold
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
 from vaultdb.client._core.requests import Comparison, Operation
+from vaultdb.kv import commands
 from vaultdb.limits import COMMAND_OPERATIONS_MAX
 
 INEQUALITIES = operator.lt, operator.le, operator.gt, operator.ge
@@ -521,8 +523,7 @@ def _as_script(world: World, requests: list[Request]) -> Any:
 
 
 def _load_script(world: World) -> None:
-    world.redis.ask("SCRIPT", "LOAD", SCRIPT)  # Storing the text takes a revision the first time.
-    world.changed_no_key()
+    world.redis.ask("SCRIPT", "LOAD", SCRIPT)
 
 
 @write(10)
@@ -573,6 +574,26 @@ def contended(world: World) -> None:
         else:
             expect(replies[:2], [[model.keys[price].value], b"0"])
             _put_all(world, {target: value})
+
+
+@write(10)
+def deferred_expiry(world: World) -> None:
+    """A holder has lost a key, so its other key outlives its deadline. It expires once the holder has committed."""
+    model, key, draft = world.model, world.key(), world.model.draft()
+    world.note("deferred expiry", key)
+    revision = draft.put(key, Item(b"1", deadline_ms=model.now_ms + limits.READ_HOLD_MS))
+    expect(world.client.put(key, b"1", ttl_s=0.001), revision)
+    model.commit(draft)
+    for compared in ((key, _MISSING[0]), (key,)):
+        model.end_step()
+        expect(world.client.get(key), b"1")
+        txn = commands.txn([commands.compare_revision(one.encode(), revision) for one in compared], [])
+        succeeded = world.node.write(with_hold(txn, revision), world.patience_s).succeeded
+        expect(succeeded, len(compared) == 1)
+        if succeeded:
+            model.keys[key] = model.keys[key]._replace(deadline_ms=model.now_ms)
+        world.node.advance(0.002)
+        model.advance(2)
 
 
 def _put_all(world: World, values: dict[str, bytes], *, ends_step: bool = True) -> None:

@@ -1,4 +1,4 @@
-"""Records what the state machine does with each kind of command of version 8.
+"""Records what the state machine does with each kind of command since version 8.
 
 Data directories cannot show this, because the results of commands, the waiting line and unfinished uploads do not last.
 `python -m tests.released.command_log` writes this file to the folder of the newest version, such as commands_8:
@@ -18,12 +18,13 @@ from tests.kv.test_page_table import create
 from tests.kv.test_pieces import TXN, in_pieces
 from tests.released.documents import Document, text_of
 from tests.released.releases import HERE
+from vaultdb import limits
 from vaultdb.kv import commands as c
 from vaultdb.kv import page_table
 from vaultdb.kv.pages import Summary
 from vaultdb.kv.pieces import UPLOAD_MS
 from vaultdb.kv.store import FAILED, STRING_MARK
-from vaultdb.kv.turns import hash_keys
+from vaultdb.kv.turns import hash_held_keys, hash_keys
 from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack
 
@@ -55,7 +56,14 @@ def _text(value: Any) -> str:
 
 def record(folder: Path) -> None:
     node, entries, time_ms = Node(in_use=NEWEST), [], 0
-    for pause_ms, commands in (*_marked_strings(), *_pieces(), *_holds_and_waiters(), *_garbage()):
+    for pause_ms, commands in (
+        *_marked_strings(),
+        *_pieces(),
+        *_holds_and_waiters(),
+        *_garbage(),
+        *_deferred_expiry(),
+        *_unrecorded_keys(),
+    ):
         time_ms += pause_ms
         requests = pack([*enumerate(commands, 1)])
         entries.append({"time_ms": time_ms, "requests": requests.hex(), "effects": effects(node, time_ms, requests)})
@@ -117,6 +125,25 @@ def _garbage() -> Iterator[Entry]:
     yield 1, [c.put([(b"small", b"")])]
     yield page_table.OWNER_CHECK_MS, [created(b"last", 1)]
     yield 100, []
+
+
+def _deferred_expiry() -> Iterator[Entry]:
+    def commit(*compares: c.Compare) -> list[Any]:
+        hold = c.HoldOperand(9, 2, 20_000, hash_held_keys([b"gone", b"read", b"left"]))
+        return [c.TXN, [[b"read", c.HOLD, c.EQUAL, hold], *compares], [c.op_delete(b"deleted")], []]
+
+    failing = commit(*[c.compare_revision(key, 1) for key in (b"gone", b"read", b"left", b"foreign")])
+    yield 1, [[c.PUT, [b"read", b"1", b"left", b"", b"deleted", b"", b"foreign", b""], 100, 0], failing]
+    yield 19_999, [failing]
+    yield 1, [commit(c.compare_revision(b"gone", 0)), c.increment(b"read", 1)]
+    yield 10_099, []
+    yield 1, []
+
+
+def _unrecorded_keys() -> Iterator[Entry]:
+    yield 1, [[c.PUT, [limits.SUBSCRIBERS_PREFIX, b""], 10, 0], [c.PUT, [limits.LISTENERS_KEY, b"", b"k", b""], 10, 0]]
+    ops = [[c.PUT, key, b""] for key in (limits.SCRIPTS_PREFIX, limits.ANSWER_KEY)]
+    yield 10, [[c.TXN, [c.compare_revision(b"k", 0)], ops, []]]
 
 
 if __name__ == "__main__":

@@ -2,12 +2,12 @@
 releases exchange them during an upgrade.
 """
 
-from vaultdb.api.model.holds import hash_held_keys
 from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.pubsub.events import parse_record, record_message
-from vaultdb.api.resp.pubsub.notifier import LISTENERS_KEY
 from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.peers import format as peer_format
+from vaultdb.kv.turns import hash_held_keys
+from vaultdb.limits import LISTENERS_KEY
 from vaultdb.raft.messages import Heartbeat, LongLeaseHeartbeat
 
 SENDER = peer_format.Sender("c", "i", 0, 1, 2, 3, 4)
@@ -33,6 +33,11 @@ def test_the_heartbeats_for_usual_and_long_leases() -> None:
 
 def test_the_hash_of_a_held_key() -> None:
     assert hash_held_keys([b"price"]).hex() == "c2af199c3cb05db1"
+
+
+def test_the_short_name_of_a_channel() -> None:
+    assert subscriber_counts._short_name(b"x" * 15) == b"x" * 15
+    assert subscriber_counts._short_name(b"x" * 16).hex() == "5d2e9171bb7dcd6d1c7bd54431540da4"
 
 
 def test_the_record_of_keyspace_events() -> None:

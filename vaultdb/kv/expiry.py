@@ -1,9 +1,16 @@
-"""Expires keys, leases and sessions by the timestamps in the log, so that every replica does it at the same entry."""
+"""Expires keys, leases and sessions by the timestamps in the log, so that every replica does it at the same entry.
+
+Expiry passes no gate, so it could defeat every attempt of a transaction that holds its keys (turns.py). Since version
+9, a holder's commit that fails, and has lost one of its keys, therefore defers the expiry of the others for `hold_ms`.
+Only their rows in the index move. The values keep their deadlines, which bound the deferral, however often it is
+repeated. A holder's commit that succeeds moves the rows back.
+"""
 
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.kv import rows
+from vaultdb.kv import commands, rows
+from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.deduplication import Deduplicator
 from vaultdb.kv.leases import LeaseTable
@@ -12,6 +19,8 @@ from vaultdb.kv.pieces import PieceTable
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, binding_of, stored_bytes
+from vaultdb.kv.turns import DURATION_MS_MAX, hash_held_keys, split_held_hashes
+from vaultdb.kv.validation import RawArray
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_SMALL_EXPIRIES
 
 
@@ -74,7 +83,7 @@ class Expirer:
             if kind == rows.DATA:
                 self._leases.remove_deadline(name, deadline_ms)
                 # The index row is stale if the key has been overwritten or deleted since.
-                if versioned is not None and binding_of(versioned) == (deadline_ms, 0):
+                if versioned is not None and 0 < binding_of(versioned)[0] <= deadline_ms:
                     removed[name] = TTL_EXPIRED
             elif kind == rows.LEASES:
                 if not keep_leases:
@@ -91,3 +100,31 @@ class Expirer:
         self._pages.release(removed)
         self._pages.expire()
         self._pieces.expire()
+
+    def defer(self, keys: list[bytes], duration_ms: int, budget: EntryBudget) -> None:
+        """If one of `keys` is missing, keep the others for `duration_ms`. A duration of 0 ends their deferral."""
+        until_ms = self._state.clock_ms + duration_ms
+        horizon_ms = self._state.clock_ms + (duration_ms or DURATION_MS_MAX)
+        bindings = self._leases.find_bindings(keys, is_contiguous=False)
+        due = {key: due_ms for key, (due_ms, _) in bindings.items() if 0 < due_ms <= horizon_ms}
+        unbound = [key for key in keys if key not in bindings]
+        if not due or (duration_ms and len(self._state.existing(unbound)) == len(unbound)):
+            return
+        for key, versioned in zip(due, self._state.iter_values([*due]), strict=True):
+            if budget.read_bytes > limits.ENTRY_READ_BYTES_MAX + budget.extra_bytes:
+                return
+            budget.read_bytes += 0 if versioned is None else stored_bytes(versioned)
+            if versioned is not None and (deadline_ms := binding_of(versioned)[0]):
+                due_ms = min(until_ms, deadline_ms + DURATION_MS_MAX) if duration_ms else deadline_ms
+                self._leases.move_deadline(key, due[key], due_ms)
+
+
+def keys_needed(hold: commands.HoldOperand, compares: list[RawArray], ops: list[RawArray]) -> list[bytes]:
+    """Return the keys that a holder may write, and that its transaction expects to exist."""
+    writable = split_held_hashes(hold.key_hashes)
+    keys = [op[commands.OP_KEY_FIELD] for op in ops if op[commands.KIND_FIELD] == commands.DELETE]
+    for key, target, relation, operand in compares:
+        was_read = target in (commands.REVISION, commands.STATE) and relation == commands.EQUAL and operand != 0
+        if was_read and split_held_hashes(hash_held_keys([key])) <= writable:
+            keys.append(key)
+    return [key for key in dict.fromkeys(keys) if key < limits.KEYS_END]

@@ -115,7 +115,7 @@ class LeaseTable:
                     break
             else:
                 return
-        bound = self._find_bindings(list(changes), is_contiguous=is_contiguous)
+        bound = self.find_bindings(list(changes), is_contiguous=is_contiguous)
         moves = []
         for key, versioned in changes.items():
             old, new = bound.get(key, UNBOUND), UNBOUND if versioned is None else binding_of(versioned)
@@ -140,7 +140,13 @@ class LeaseTable:
         self._deadlines.remove(rows.DATA, deadline_ms, key)
         self._state.set_row(rows.binding(key), None)
 
-    def _find_bindings(self, keys: list[bytes], *, is_contiguous: bool) -> dict[bytes, Binding]:
+    def move_deadline(self, key: bytes, old_ms: int, new_ms: int) -> None:
+        """Change the time at which the index lists `key`. The deadline in its value stays."""
+        self._deadlines.remove(rows.DATA, old_ms, key)
+        self._deadlines.add(rows.DATA, new_ms, key)
+        self._state.set_row(rows.binding(key), rows.pack_binding((new_ms, 0)))
+
+    def find_bindings(self, keys: list[bytes], *, is_contiguous: bool) -> dict[bytes, Binding]:
         """Return (deadline, lease) for each of `keys` that the index lists as having one of the two."""
         found: Iterable[tuple[bytes, bytes | None]]
         if is_contiguous:

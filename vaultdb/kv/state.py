@@ -20,8 +20,8 @@ from vaultdb.kv.store import (
     root_or_mark,
 )
 from vaultdb.kv.write_buffer import WriteBuffer
-from vaultdb.limits import TAPE_NUMBER_DIGITS
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, Versions
+from vaultdb.limits import KEYS_END, TAPE_NUMBER_DIGITS, UNRECORDED_PREFIXES
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, COMMANDS_WITH_UNRECORDED_KEYS, Versions
 
 READ_KEYS = 16
 """The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
@@ -182,8 +182,11 @@ class ReplicatedState:
     def commit_revision(self, changes: Mapping[bytes, Versioned | None], cause: int = 0) -> None:
         """Apply `changes` as the next revision. They must not be empty, and their values must carry that revision.
 
-        `cause` is the reason, such as TTL_EXPIRED, if keys are removed without a command that names them.
+        `cause` is the reason, such as TTL_EXPIRED, if keys are removed without a command that names them. Unrecorded
+        keys are left out of the revision, and take none if no other key changes.
         """
+        if max(changes) > KEYS_END and not (changes := self._apply_unrecorded(changes)):
+            return
         self.revision += 1
         self.changes.update(changes)
         flat: list[bytes | None] = []
@@ -268,6 +271,15 @@ class ReplicatedState:
 
     def add_to_count(self, letter: bytes, number: int) -> None:
         self.set_row(rows.count(letter), rows.number(self.count(letter) + number))
+
+    def _apply_unrecorded(self, changes: Mapping[bytes, Versioned | None]) -> Mapping[bytes, Versioned | None]:
+        """Apply the changes that the history leaves out, and return the others. The revisions in their values mean
+        nothing, and must not be compared.
+        """
+        if self.in_use.commands < COMMANDS_WITH_UNRECORDED_KEYS:
+            return changes
+        self.changes.update(changes)
+        return {key: new for key, new in changes.items() if not key.startswith(UNRECORDED_PREFIXES)}
 
     def _stored_keys_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, Versioned]]:
         return [(key, _PRESENT) for key in self._store.keys_in(start, end, limit)]

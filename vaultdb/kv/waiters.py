@@ -40,7 +40,9 @@ class WaiterTable:
     def __init__(self, state: ReplicatedState) -> None:
         self._state = state
         self.by_id: dict[TicketId, Waiter] = {}
-        self.by_key: dict[bytes, dict[TicketId, None]] = {}
+        self.by_key: dict[bytes, dict[TicketId, Waiter]] = {}
+        self._earliest_ms = 0
+        """No registration expires before this time."""
         self.have_keys_changed = False
         """Whether the api must be sent the keys of `by_key`. This is not part of the replicated state."""
         self.reload()
@@ -55,7 +57,8 @@ class WaiterTable:
         instance_id, number, turn_ms, ttl_ms, kind, keys = operand
         now_ms, ticket_id = self._state.clock_ms, (instance_id, number)
         known = self.by_id.get(ticket_id)
-        self.remove([one.id for one in self.by_id.values() if one.deadline_ms <= now_ms or one is known])
+        self.remove([] if known is None else [ticket_id])
+        self._remove_expired(self.by_id)
         if len(self.by_id) < WAITERS_MAX:
             place = 1 + max([one.place for one in self.by_id.values()], default=0) if known is None else known.place
             waiter = Waiter(place, ticket_id, turn_ms, now_ms + ttl_ms, kind, [*dict.fromkeys(keys)])
@@ -77,17 +80,24 @@ class WaiterTable:
 
     def next_for(self, key: bytes) -> Waiter | None:
         """Return the oldest waiter that could take an element from `key` now."""
-        self.remove([one for one in self.by_key.get(key, {}) if self.by_id[one].deadline_ms <= self._state.clock_ms])
+        self._remove_expired(self.by_key.get(key, {}))
         found = self._state.read(key) if key in self.by_key else None
         if found is None or (summary := parse_summary(found[VALUE_FIELD])) is None:
             return None
-        return min([self.by_id[one] for one in self.by_key[key] if self.by_id[one].kind == summary.kind], default=None)
+        return min([one for one in self.by_key[key].values() if one.kind == summary.kind], default=None)
+
+    def _remove_expired(self, waiters: dict[TicketId, Waiter]) -> None:
+        if self._earliest_ms <= (now_ms := self._state.clock_ms):
+            self.remove([one.id for one in waiters.values() if one.deadline_ms <= now_ms])
+            if waiters is self.by_id:
+                self._earliest_ms = min([one.deadline_ms for one in waiters.values()], default=0)
 
     def _index(self, waiter: Waiter) -> None:
         self.by_id[waiter.id] = waiter
+        self._earliest_ms = min(self._earliest_ms, waiter.deadline_ms)
         for key in waiter.keys:
             self.have_keys_changed |= key not in self.by_key
-            self.by_key.setdefault(key, {})[waiter.id] = None
+            self.by_key.setdefault(key, {})[waiter.id] = waiter
 
 
 def _row_key(ticket_id: TicketId) -> bytes:

@@ -11,9 +11,9 @@ import pytest
 from tests.work import lines_executed
 from vaultdb import limits
 from vaultdb.api.gateway import gate
-from vaultdb.api.model.holds import hash_held_keys, with_hold
+from vaultdb.api.model.holds import with_hold
 from vaultdb.kv import commands
-from vaultdb.kv.turns import CLIENT_INSTANCE
+from vaultdb.kv.turns import CLIENT_INSTANCE, hash_held_keys
 
 API = 7
 

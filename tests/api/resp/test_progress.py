@@ -109,6 +109,43 @@ def test_a_hold_ends_when_its_transaction_fails() -> None:
     asyncio.run(scenario())
 
 
+def test_a_node_announces_only_the_first_holds_of_a_long_line() -> None:
+    async def scenario() -> None:
+        node = LoopNode()
+        holds = [tickets.Hold(node) for _ in range(20)]
+        tasks = [asyncio.ensure_future(hold.acquire([b"hot"], [], 9, is_long=False)) for hold in holds]
+        await turns()
+        holds[-1].release()
+        for hold, task in zip(holds, tasks, strict=True):
+            await task
+            await turns()
+            assert (hold.comparison is None) == (hold is holds[-1])
+            assert len(node.gate.holds) <= 2
+            hold.release()
+        assert node.gate.holds == node.gate.acquiring == {}
+
+    asyncio.run(scenario())
+
+
+def test_a_script_clears_a_cache_whose_keys_keep_expiring(run: Run) -> None:
+    clear = "local keys = redis.call('KEYS', '*') for _, key in ipairs(keys) do redis.call('DEL', key) end return #keys"
+
+    async def scenario(client: Client) -> None:
+        await client.ask_all([("SET", number, 1, "PX", 100 * number) for number in range(1, 31)])
+        propose = client.node.propose
+
+        def propose_later(proposed: Any, *rest: Any, **options: Any) -> None:
+            if isinstance(first := proposed[0], commands.Txn) and len(first.compares) > 1:
+                client.node.backends.clock_ms += 100
+            propose(proposed, *rest, **options)
+
+        client.node.propose = propose_later  # type: ignore[method-assign, assignment]
+        assert await client.ask("EVAL", clear, 0) >= 27
+        assert await client.ask("DBSIZE") == 0
+
+    run(scenario)
+
+
 # Waiters.
 
 

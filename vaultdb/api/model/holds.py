@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import cast
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest
 from vaultdb.kv import commands, effects
-from vaultdb.kv.turns import CLIENT_INSTANCE
+from vaultdb.kv.turns import CLIENT_INSTANCE, hash_held_keys
 
 _HASH_BYTES = 8
 
@@ -45,12 +45,3 @@ def with_hold(txn: commands.Txn, number: int, may_write: Callable[[bytes], bool]
     operand = commands.HoldOperand(CLIENT_INSTANCE, number, limits.READ_HOLD_MS, *hashes, bounds)
     hold = commands.Compare(txn.compares[0].key, commands.HOLD, commands.EQUAL, operand)
     return HoldingTxn(commands.TXN, [hold, *txn.compares], txn.then, txn.otherwise)
-
-
-def hash_held_keys(keys: Iterable[bytes]) -> bytes:
-    """With a shorter or weaker hash, a token could hold any key by finding one of its own with the same hash."""
-    return b"".join([blake2b(key, digest_size=_HASH_BYTES).digest() for key in keys])
-
-
-def split_held_hashes(hashes: bytes) -> frozenset[int]:
-    return frozenset(memoryview(hashes).cast("Q"))

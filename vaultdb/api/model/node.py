@@ -225,6 +225,7 @@ class Gate(Protocol):
     """The turns, holds and blocked pops of the cluster. `WriteGate` implements it, and documents the members."""
 
     turn_listeners: dict[int, Callable[[], None]]
+    acquiring: dict[bytes, asyncio.Event]
     awaited_keys: frozenset[bytes]
 
     @property

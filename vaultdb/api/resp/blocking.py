@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Iterable
+from itertools import chain, islice
 from typing import Protocol
 
 from vaultdb import limits
@@ -163,8 +163,8 @@ class BlockedClients:
     def __init__(self, node: UnrestrictedNode, transactions: TxnCoordinator) -> None:
         self._node = node
         self._transactions = transactions
-        self._waiters: dict[bytes, dict[Waiter, None]] = {}
-        """The waiters for each key, in their order of arrival."""
+        self._waiters: dict[bytes, dict[str, dict[Waiter, None]]] = {}
+        """The waiters for each key and type, in their order of arrival."""
         self._reader: asyncio.Task[None] | None = None
 
     async def execute(self, node: Node, waiter: Waiter) -> Reply:
@@ -172,15 +172,15 @@ class BlockedClients:
         Unknown.
         """
         node = charge(node, [waiter.call])
-        keys = set(waiter.call.keys)
+        keys = dict.fromkeys(waiter.call.keys)
         for key in keys:
-            self._waiters.setdefault(key, {})[waiter] = None
+            self._waiters.setdefault(key, {}).setdefault(waiter.kind, {})[waiter] = None
         try:
             reply = await self._try(node, waiter)
             if type(reply) is not Blocked:
                 return reply
-            self._remove(waiter, keys.difference(reply.keys))
-            keys, waiter.blocked = set(reply.keys), reply
+            self._remove(waiter, sorted(keys.keys() - reply.keys))
+            keys, waiter.blocked = dict.fromkeys(reply.keys), reply
             return await self._wait(node, waiter, reply.timeout_ms)
         finally:
             self._remove(waiter, keys)
@@ -244,17 +244,17 @@ class BlockedClients:
         keys = waiter.writable([*waiter.blocked.keys])
         return keys if len(keys) <= turns.KEYS_MAX and sum(map(len, keys)) <= _REGISTERED_BYTES_MAX else []
 
-    def _remove(self, waiter: Waiter, keys: set[bytes]) -> None:
+    def _remove(self, waiter: Waiter, keys: Iterable[bytes]) -> None:
         """Remove a waiter from the queues of `keys`, and pass on a wake-up that it has not used."""
         for key in keys:
-            del self._waiters[key][waiter]
-            if not self._waiters[key]:
+            del self._waiters[key][waiter.kind][waiter]
+            if not any(self._waiters[key].values()):
                 del self._waiters[key]
             elif waiter.is_due and waiter.kind != _STREAM:
                 self._wake(key, waiter.kind, 1)
 
     def _wake(self, key: bytes, kind: str, count: int | None) -> None:
-        for waiter in islice((one for one in self._waiters[key] if one.kind == kind), count):
+        for waiter in islice(self._waiters[key].get(kind, ()), count):
             waiter.on_change()
 
     async def _follow_history(self) -> None:
@@ -270,7 +270,7 @@ class BlockedClients:
                 position = changes.events[-1][EVENT_REVISION]
                 flat = [part for event in changes.events for part in event[EVENT_CHANGES]]
                 latest = dict(zip(flat[::2], flat[1::2], strict=True))
-                for key in self._waiters.keys() & latest.keys():
+                for key in sorted(self._waiters.keys() & latest.keys()):
                     self._on_change(key, latest[key])
         self._reader = None
 
@@ -284,7 +284,7 @@ class BlockedClients:
             await asyncio.sleep(_RETRY_S)
             return None
         for waiters in self._waiters.values():
-            for waiter in waiters:
+            for waiter in chain(*waiters.values()):
                 waiter.wake()
         return revision
 

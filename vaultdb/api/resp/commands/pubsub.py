@@ -64,13 +64,14 @@ def _count(subscriber: Subscriber, kind: str) -> int:
     return subscriber.shard_count if kind == _SHARD else subscriber.count - subscriber.shard_count
 
 
-async def _subscribe(kind: str, _: Node, session: RedisSession, arguments: Arguments) -> Reply:
+async def _subscribe(kind: str, node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     subscriber, names = session.subscriber, [argument + _suffix(kind) for argument in arguments]
     if subscriber.count + len(names) > _CHANNELS_MAX:
         raise LimitExceeded(f"ERR a connection can subscribe to at most {_CHANNELS_MAX} channels and patterns")
     if kind != _PATTERN and max(map(len, arguments)) > limits.KEY_BYTES_MAX:
         raise LimitExceeded(f"ERR the name of a channel exceeds the limit of {limits.KEY_BYTES_MAX} bytes")
     count, new = _count(subscriber, kind), {name for name in names if name not in _subscriptions(subscriber, kind)}
+    node.reserve_reads(len(new - SENTINEL_CHANNELS))
     session.after_reply = subscriber.hold_messages()  # They must not overtake the confirmations.
     try:
         await subscriber.subscribe(names, session.database, are_patterns=kind == _PATTERN)

@@ -50,9 +50,9 @@ def _check_size(source: bytes) -> None:
         raise LimitExceeded(f"ERR the script exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes")
 
 
-async def _load(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+async def _load(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     _check_size(arguments[0])
-    return await session.server.transactions.script_store.store(arguments[0])
+    return await session.server.transactions.script_store.store(node, arguments[0])
 
 
 async def _exists(_: Node, session: RedisSession, arguments: Arguments) -> Reply:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
@@ -89,6 +90,8 @@ class Subscriber:
                 self._principals.add(self.login.check_channel(name, is_pattern=are_patterns))
         revision = _NEVER if SENTINEL_CHANNELS.issuperset(names) else await self.broker.add_subscriber(self)
         self._database = database
+        for principal in () if self.is_closed else self._principals:
+            _set_member(self.broker.by_principal, principal, self, True)
         for name in () if self.is_closed else names:
             after_revision = _NEVER if name in SENTINEL_CHANNELS else revision
             if are_patterns and name not in self.patterns:
@@ -109,6 +112,8 @@ class Subscriber:
 
     def _count(self, name: bytes, pattern: GlobPattern | None, change: int) -> None:
         self.count += change
+        channel, is_member = (name, change > 0) if pattern is None else (None, bool(self.patterns))
+        _set_member(self.broker.by_channel, channel, self, is_member)
         if (name if pattern is None else pattern.prefix).startswith(NOTIFICATION_PREFIX):
             self.broker.listeners += change
         if pattern is None and name not in SENTINEL_CHANNELS:
@@ -139,7 +144,8 @@ class Subscriber:
         while self.patterns:
             name, (pattern, _) = self.patterns.popitem()
             self._count(name, pattern, -1)
-        self._principals.clear()
+        while self._principals:
+            _set_member(self.broker.by_principal, self._principals.pop(), self, False)
         self.broker.remove_subscriber(self)
 
     async def is_authorized(self) -> bool:
@@ -149,10 +155,8 @@ class Subscriber:
         )
 
     @property
-    def wants_notifications(self) -> bool:
-        """Whether any subscription is to keyspace notifications."""
-        prefixes = [pattern.prefix for pattern, _ in self.patterns.values()]
-        return any(name.startswith(NOTIFICATION_PREFIX) for name in (*self.channels, *prefixes))
+    def has_notification_pattern(self) -> bool:
+        return any(pattern.prefix.startswith(NOTIFICATION_PREFIX) for pattern, _ in self.patterns.values())
 
     def matches(self, channel: bytes) -> list[_Match]:
         """Return one match for each subscription, by name or by pattern, that covers the channel."""
@@ -170,11 +174,7 @@ class Subscriber:
     def notify(self, revision: int, key: bytes, event: bytes) -> None:
         """Deliver a notification in each database that contains the key, but only once to each subscription."""
         preferred = database_of(key) or (self._database if self._database in SHARED_DATABASES else 0)
-        names = {number: key.removeprefix(PREFIXES[number]) for number in (preferred, *SHARED_DATABASES)}
-        for messages in (
-            [(KEYSPACE[number] + name, event) for number, name in names.items()],
-            [(KEYEVENT[number] + event, name) for number, name in names.items()],
-        ):
+        for messages in _notifications(key, event, preferred):
             found: dict[tuple[bytes, ...], tuple[_Match, bytes]] = {}
             for channel, message in messages:
                 for matched in self.matches(channel):
@@ -207,12 +207,15 @@ class PubSubBroker:
         self._current_revision = current_revision
         self._read_changes = read_changes
         self._subscribers: dict[Subscriber, None] = {}
+        self.by_channel: dict[bytes | None, dict[Subscriber, None]] = {}
+        """The subscribers of each channel. Those with patterns are listed under None."""
+        self.by_principal: dict[Principal, dict[Subscriber, None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._position = 0
         self._matches: dict[bytes, list[_Match]] = {}
         """A cache of the matches for each channel. It is cleared when subscriptions change."""
         self._notification_subscribers: list[Subscriber] | None = None
-        """A cache of the subscribers to keyspace notifications, or None if it must be rebuilt."""
+        """A cache of the subscribers with patterns for keyspace notifications, or None if it must be rebuilt."""
         self.pending_subscriptions: set[asyncio.Future[Any]] = set()
         """The subscriptions that are still waiting to learn the revision at which they start. Later writes from this
         node's Redis clients wait for them, so that the new subscribers see those writes.
@@ -288,7 +291,8 @@ class PubSubBroker:
         if found is None:
             if len(self._matches) >= _CACHED_CHANNELS_MAX:
                 self._matches.clear()
-            found = [matched for subscriber in self._subscribers for matched in subscriber.matches(channel)]
+            candidates = self.by_channel.get(channel, {}) | self.by_channel.get(None, {})
+            found = [matched for one in candidates if one in self._subscribers for matched in one.matches(channel)]
             self._matches[channel] = found
         return found
 
@@ -302,10 +306,15 @@ class PubSubBroker:
                 for subscriber in list(self._subscribers):
                     subscriber.disconnect()
             else:
-                for subscriber in list(self._subscribers):
-                    if not await subscriber.is_authorized():
-                        subscriber.disconnect()
+                await self._disconnect_revoked()
                 await self._deliver(changes.events)
+
+    async def _disconnect_revoked(self) -> None:
+        for principal, subscribers in [*self.by_principal.items()]:
+            login = next((one.login for one in subscribers if one in self._subscribers), None)
+            if login is not None and not await login.authenticator.revalidate(principal):
+                for subscriber in [*filter(self._subscribers.__contains__, subscribers)]:
+                    subscriber.disconnect()
 
     async def _deliver(self, events: list[ChangeEvent]) -> None:
         for revision, _, flat, by in events:
@@ -346,10 +355,30 @@ class PubSubBroker:
     def _notify(self, revision: int, key: bytes, event: bytes) -> None:
         if self._notification_subscribers is None:
             self._notification_subscribers = [
-                subscriber for subscriber in self._subscribers if subscriber.wants_notifications
+                subscriber for subscriber in self.by_channel.get(None, ()) if subscriber.has_notification_pattern
             ]
-        for subscriber in self._notification_subscribers:
+        candidates = dict.fromkeys(self._notification_subscribers)
+        for channel, _ in chain(*_notifications(key, event, database_of(key))):
+            candidates |= self.by_channel.get(channel, {})
+        for subscriber in candidates:
             subscriber.notify(revision, key, event)
+
+
+def _notifications(key: bytes, event: bytes, preferred: int) -> list[list[tuple[bytes, bytes]]]:
+    """Return the channel and message of the keyspace and the keyevent notification in each database with the key."""
+    names = {number: key.removeprefix(PREFIXES[number]) for number in (preferred, *SHARED_DATABASES)}
+    return [
+        [(KEYSPACE[number] + name, event) for number, name in names.items()],
+        [(KEYEVENT[number] + event, name) for number, name in names.items()],
+    ]
+
+
+def _set_member(index: dict[Any, dict[Subscriber, None]], key: object, subscriber: Subscriber, is_member: bool) -> None:
+    index.setdefault(key, {})[subscriber] = None
+    if not is_member:
+        del index[key][subscriber]
+        if not index[key]:
+            del index[key]
 
 
 def _push(matched: list[_Match], revision: int, message: bytes) -> None:

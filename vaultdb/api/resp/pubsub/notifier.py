@@ -18,7 +18,6 @@ from vaultdb.api.resp.pubsub.events import Event, plan_events, record_message
 from vaultdb.kv import commands
 from vaultdb.versions import COMMANDS_WITH_PIECES
 
-LISTENERS_KEY = limits.KEYS_END + b"listeners"
 _RECORD_EVENTS_MAX = limits.VALUE_BYTES_MAX // (2 * limits.KEY_BYTES_MAX)
 
 
@@ -46,7 +45,7 @@ class Notifier:
         """Find out whether somebody listens. If that needs storage, writes wait for it as for a subscription."""
         self.is_due = False
         if self._refresh is None and not (self._has_listeners and self._broker.listeners):
-            self._refresh = future = read(self._node, (LISTENERS_KEY,), STALE)
+            self._refresh = future = read(self._node, (limits.LISTENERS_KEY,), STALE)
             if future.done():
                 self._on_read(future)
             else:

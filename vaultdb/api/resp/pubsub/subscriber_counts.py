@@ -12,7 +12,8 @@ import asyncio
 import contextlib
 import zlib
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Sequence
+from hashlib import blake2b
 
 from vaultdb import limits
 from vaultdb.api.model.callbacks import critical_task
@@ -20,13 +21,14 @@ from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
-from vaultdb.api.resp.pubsub.notifier import LISTENERS_KEY, Notifier
+from vaultdb.api.resp.pubsub.notifier import Notifier
 from vaultdb.api.resp.replies import LimitExceeded
 from vaultdb.errors import Rejected, Unavailable, VaultError
 from vaultdb.kv import commands
+from vaultdb.versions import COMMANDS_WITH_UNRECORDED_KEYS
 from vaultdb.wire.codec import pack, unpack
 
-_KEY = limits.KEYS_END + b"subscribers:"
+_DIGEST_BYTES = 16
 _GROUPS = 64
 _LISTENERS = -1
 """Stands for LISTENERS_KEY among the groups."""
@@ -62,7 +64,7 @@ class SubscriberCounts:
         self._task: asyncio.Task[None] | None = None
         broker.on_change = self._on_change
 
-    async def count(self, channels: Iterable[bytes]) -> Counter[bytes]:
+    async def count(self, channels: Sequence[bytes]) -> Counter[bytes]:
         """Return the subscriber counts summed over all nodes. Raises Rejected."""
         await self._broker.wait_for_subscriptions()
         await self.flush()  # A client that has closed a subscriber's connection expects to see that.
@@ -72,7 +74,7 @@ class SubscriberCounts:
                 for _, value, _ in rows:
                     if value is not None:
                         found.update(unpack(value))
-        return found
+        return Counter({name: sum([found[one] for one in {name, _short_name(name)}]) for name in channels})
 
     async def flush(self) -> VaultError | None:
         """Wait until the current counts are stored. Return the error if that has failed; it is then retried later."""
@@ -102,9 +104,10 @@ class SubscriberCounts:
         while self._broker.count_changes:
             channel, change = self._broker.count_changes.popitem()
             group = _group_of(channel)
-            before = self._groups[group].pop(channel, 0)
+            counts, short = self._groups[group], _short_name(channel)
+            before = counts.pop(channel, 0) + counts.pop(short, 0)
             if count := before + change:
-                self._groups[group][channel] = count
+                counts[short if self._node.commands_in_use >= COMMANDS_WITH_UNRECORDED_KEYS else channel] = count
             self._sizes_bytes[group] += (bool(count) - bool(before)) * (len(channel) + _ENTRY_BYTES)
             self._unstored.add(group)
         if not self._broker.listeners:
@@ -128,7 +131,9 @@ class SubscriberCounts:
                 self._unstored.update(self._in_use())
             groups, waiters, self._unstored, self._waiters = [*self._unstored], self._waiters, set(), []
             writes = [write_all(self._node, [self._command(group)]) for group in groups]
+            timer = loop.call_at(max(renewed_s + _GIVE_UP_S, loop.time() + _RETRY_S), self._broker.disconnect_counted)
             outcomes = [(await write)[0] for write in writes]
+            timer.cancel()
             error = next((outcome for outcome in outcomes if isinstance(outcome, VaultError)), None)
             if error is not None:
                 self._unstored.update(groups)
@@ -156,9 +161,14 @@ class SubscriberCounts:
         functions of `commands` refuse internal keys. All nodes share LISTENERS_KEY, so it is never deleted.
         """
         if group == _LISTENERS:
-            return commands.PUT, [LISTENERS_KEY, b""], _TTL_MS, 0
+            return commands.PUT, [limits.LISTENERS_KEY, b""], _TTL_MS, 0
         key, counts = _key(group, self._name), self._groups[group]
         return (commands.PUT, [key, pack(counts)], _TTL_MS, 0) if counts else (commands.DELETE, [key])
+
+
+def _short_name(channel: bytes) -> bytes:
+    """Return the name under which a channel is counted. Nodes of earlier releases look only for its full name."""
+    return channel if len(channel) < _DIGEST_BYTES else blake2b(channel, digest_size=_DIGEST_BYTES).digest()
 
 
 def _group_of(channel: bytes) -> int:
@@ -166,4 +176,4 @@ def _group_of(channel: bytes) -> int:
 
 
 def _key(group: int, name: bytes) -> bytes:
-    return b"%b%02d:%b" % (_KEY, group, name)
+    return b"%b%02d:%b" % (limits.SUBSCRIBERS_PREFIX, group, name)

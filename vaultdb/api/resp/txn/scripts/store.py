@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE
-from vaultdb.api.model.node import KeyAccess, read, write
+from vaultdb.api.model.node import KeyAccess, Node, read, write
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.jobs import SCRIPT, SCRIPT_READ_ONLY
@@ -21,9 +21,11 @@ from vaultdb.errors import Busy
 from vaultdb.kv import commands
 from vaultdb.wire.codec import pack, unpack
 
-_INDEX_KEY = limits.KEYS_END + b"scripts"
-_SOURCE_PREFIX = limits.KEYS_END + b"script:"
+_INDEX_KEY = limits.SCRIPTS_PREFIX + b"s"
+_SOURCE_PREFIX = limits.SCRIPTS_PREFIX + b":"
 _ATTEMPTS_MAX = 16
+_BYTES_PER_READ = 4 * limits.KIB
+"""A new script counts towards the limit on reads, because a token that may not write can store one too."""
 _BY_SHA1 = {b"EVALSHA": SCRIPT, b"EVALSHA_RO": SCRIPT_READ_ONLY}
 
 ScriptIndex = list[tuple[bytes, int]]
@@ -61,7 +63,7 @@ class ScriptStore:
                     break
         return source
 
-    async def resolve(self, call: CommandCall) -> CommandCall:
+    async def resolve(self, caller: Node, call: CommandCall) -> CommandCall:
         """Return the call with the script's source in place of its SHA-1, as the script process needs it. A source that
         is not cached is stored first. Raises the same errors as `store`.
         """
@@ -74,16 +76,17 @@ class ScriptStore:
                 raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
             name, script = _BY_SHA1[name], source
         elif script not in self:
-            await self.store(script)
+            await self.store(caller, script)
         return call._replace(request=[name, script, *arguments], is_resolved=True)
 
-    async def store(self, source: bytes) -> bytes:
+    async def store(self, caller: Node, source: bytes) -> bytes:
         """Store a script for all nodes, and return its SHA-1. Raises CommandError, Rejected or Unknown."""
         if source not in self:
+            caller.reserve_reads(1 + len(source) // _BYTES_PER_READ)
             await self._check(source)
         name = sha1_of(source)
         for _ in range(_ATTEMPTS_MAX):
-            index, revision = await self._read_index()
+            index, packed = await self._read_index()
             if any(name == stored for stored, _ in index):
                 break
             index.append((name, len(source)))
@@ -95,7 +98,7 @@ class ScriptStore:
                 (commands.PUT, _SOURCE_PREFIX + name, source),
             ]
             changes += [(commands.DELETE, _SOURCE_PREFIX + old) for old in dropped]
-            if await self._update_index(revision, changes):
+            if await self._update_index(packed, changes):
                 break
         else:
             raise Busy("other clients changed the stored scripts at the same time; try again")
@@ -112,21 +115,22 @@ class ScriptStore:
         """Delete all stored scripts. Raises Rejected or Unknown."""
         self._cache.clear()
         for _ in range(_ATTEMPTS_MAX):
-            index, revision = await self._read_index()
+            index, packed = await self._read_index()
             keys = [_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index)]
-            if not index or await self._update_index(revision, [(commands.DELETE, key) for key in keys]):
+            if not index or await self._update_index(packed, [(commands.DELETE, key) for key in keys]):
                 return
         raise Busy("other clients changed the stored scripts at the same time; try again")
 
-    async def _read_index(self) -> tuple[ScriptIndex, int]:
+    async def _read_index(self) -> tuple[ScriptIndex, bytes | None]:
         found = (await read(self._node, (_INDEX_KEY,), LINEARIZABLE)).result()
-        return ([(name, size) for name, size in unpack(found.value)] if found.value else []), found.value_revision
+        return ([(name, size) for name, size in unpack(found.value)] if found.value else []), found.value
 
-    async def _update_index(self, revision: int, operations: list[commands.Op]) -> bool:
-        """Execute `operations` if the key that lists all stored scripts still has this revision, and return whether
+    async def _update_index(self, packed: bytes | None, operations: list[commands.Op]) -> bool:
+        """Execute `operations` if the key that lists all stored scripts still has this value, and return whether
         they were executed. The command is built by hand, because commands.txn refuses internal keys.
         """
-        unchanged = commands.Compare(_INDEX_KEY, commands.REVISION, commands.EQUAL, revision)
+        target = commands.VALUE if packed else commands.EXISTS
+        unchanged = commands.Compare(_INDEX_KEY, target, commands.EQUAL, packed or False)
         result = await write(self._node, commands.unchecked_txn([unchanged], operations, []))
         return result.succeeded
 
