@@ -63,7 +63,7 @@ _RELEASE_TESTS = (
         f"tests/system/test_{name}.py"
         for name in (
             "alerting", "byte_flips", "disk_faults", "exactly_once", "leader_faults", "nemesis", "operations",
-            "power_cut", "process_kills", "redis_lock", "redis_transactions", "watch_events",
+            "power_cut", "process_kills", "redis_lock", "redis_transactions", "two_lost_volumes", "watch_events",
         )
     ),
 )  # fmt: skip

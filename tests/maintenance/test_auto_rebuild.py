@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.cluster.fake_nodes import FakeNode
 from tests.maintenance.test_rebuild import Members, assert_rebuilt, cluster, config, short_timeouts
-from vaultdb.config import Config
+from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import NotRebuilt
 from vaultdb.maintenance import auto_rebuild
 from vaultdb.runtime import clock, disks
@@ -53,6 +56,52 @@ def test_all_other_voters_must_be_healthy(config: Config, cluster: Members) -> N
     assert_refused(config, cluster, "node3 must be up and caught up first")
     cluster.rows[3] |= {"role": "learner", "connected": False}
     replace(config, cluster)
+    assert cluster.admin_requests
+
+
+@contextlib.contextmanager
+def reporting_lost_data(cluster: Members, node: int, how: str = "rebuild") -> Iterator[None]:
+    """Grow the cluster to five voters, and let one answer as a node with lost data does."""
+    for number in range(len(cluster.rows), 5):
+        cluster.rows.append(cluster.rows[0] | {"id": number, "name": f"node{number}", "host": f"127.0.0.{number}"})
+    fields = ("id", "name", "host", "http_port", "peer_port", "native_port")
+    address = NodeAddress(*(cluster.rows[node][field] for field in fields))
+    with contextlib.closing(FakeNode(address, cluster.members())) as fake:
+        fake.status["consensus"]["lost_data"] = how == "wiped"
+        fake.status["processes"] = [{"name": "rebuild"}] * (how == "rebuild")
+        problems = {"secure wiped": {"lost_data": True}, "secure rebuild": {"rebuild": ""}, "other error": {}}
+        fake.problem = (503, {"detail": "no leader"} | problems[how]) if how in problems else None
+        yield
+
+
+@pytest.mark.parametrize("how", ["wiped", "rebuild", "secure wiped", "secure rebuild"])
+def test_only_a_voter_that_reports_lost_data_is_exempt(config: Config, cluster: Members, how: str) -> None:
+    for other in ("intact", "other error"):
+        with reporting_lost_data(cluster, 3, other):
+            cluster.rows[3] |= {"connected": False, "caught_up": False}
+            assert_refused(config, cluster, "node3 must be up")
+    assert_refused(config, cluster, "node3 must be up")
+    with reporting_lost_data(cluster, 3, how):
+        cluster.rows[4]["caught_up"] = False
+        assert_refused(config, cluster, "^node4 must be up")
+        cluster.rows[4]["caught_up"] = True
+        replace(config, cluster)
+    assert [change["change"] for change in cluster.admin_requests] == ["remove", "add"]
+
+
+def test_voters_with_lost_data_do_not_count_towards_the_majority(config: Config, cluster: Members) -> None:
+    """The leader may still list them as connected and caught up."""
+    with reporting_lost_data(cluster, 3), reporting_lost_data(cluster, 4):
+        assert_refused(config, cluster, "only 2 of the 5 voters")
+
+
+def test_the_node_with_the_lower_id_is_rebuilt_first(config: Config, cluster: Members) -> None:
+    with reporting_lost_data(cluster, 1):
+        for role in ("voter", "learner"):
+            cluster.rows[1]["role"] = role
+            assert_refused(config, cluster, "node1 has lost data too")
+    with reporting_lost_data(cluster, 1, "wiped"):  # A learner that nobody rebuilds does not hold up a voter.
+        replace(config, cluster)
     assert cluster.admin_requests
 
 

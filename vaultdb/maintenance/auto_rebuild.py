@@ -1,8 +1,11 @@
 """Rebuilds a node without an operator (`cluster.auto_rebuild`). The node's supervisor calls `replace`, then `rejoin`.
 
-The conditions are stricter than those of `vaultdb rebuild`, because a mistake costs more when no one is watching. Two
-nodes that fail at once suggest a problem that a rebuild cannot fix, and so does new data that is damaged again within a
-day.
+The conditions are stricter than those of `vaultdb rebuild`, because a mistake costs more when no one is watching. A
+second voter that is unreachable or behind suggests a problem that a rebuild cannot fix, and so does new data that is
+damaged again within a day.
+
+Nodes that report lost data themselves take turns in the order of their ids. Safety does not depend on that order,
+because each removal requires a majority of voters that have all data.
 """
 
 from __future__ import annotations
@@ -13,8 +16,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from vaultdb.cluster import discovery, view
 from vaultdb.config import NodeConfig
 from vaultdb.errors import AlreadyOwned, NotRebuilt, Unavailable, VaultError
+from vaultdb.health.status_model import Members
 from vaultdb.limits import MIB
 from vaultdb.maintenance.progress import Advance
 from vaultdb.maintenance.rebuild import Document, Notify, Rebuild, RebuildTarget, check_possible
@@ -53,7 +58,7 @@ def rejoin(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
 def _rebuild(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> Rebuild:
     def check(document: Document, row: Document, *, force: bool) -> None:
         check_possible(document, row, force=force)
-        _check_others(document, row)
+        _check_others(node, document, row)
         _check_interval(node)
         _check_space(node)
 
@@ -69,21 +74,40 @@ def _as_not_rebuilt() -> Iterator[None]:
         raise NotRebuilt(str(error)) from error
 
 
-def _check_others(document: Document, row: Document) -> None:
-    """Raise Unavailable unless all voters except the node to rebuild are connected and caught up, and no membership
-    change is in progress. `document` is the member list, and `row` is the node's entry in it.
+def _check_others(node: NodeConfig, document: Document, row: Document) -> None:
+    """Raise Unavailable unless each other voter has caught up or reports lost data, a majority has caught up, it is
+    this node's turn, and no membership change is in progress. `document` is the member list, and `row` is the node's
+    entry in it.
     """
-    unhealthy = [
-        str(member["name"] or member["id"])
-        for member in document["members"]
-        if member["id"] != row["id"]
-        and member["role"] != "learner"
-        and not (member["connected"] and member["caught_up"])
-    ]
-    if unhealthy:
+    voters = {member["id"]: member for member in document["members"] if member["role"] != "learner"}
+    addresses = discovery.member_addresses(Members.from_json(document))
+    others = [NodeConfig(node.config, one) for one in addresses if one.id != row["id"]]
+    lost = {probed.node.id: probed for probed in view.probe_in_parallel(others) if _reports_lost_data(probed)}
+    intact = [member for member in voters.values() if member["id"] not in (row["id"], *lost)]
+    if unhealthy := [str(one["name"] or one["id"]) for one in intact if not (one["connected"] and one["caught_up"])]:
         raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first; the rebuild will then start")
+    if len(intact) <= len(voters) // 2:
+        raise Unavailable(f"only {len(intact)} of the {len(voters)} voters have their data, which is not a majority")
+    for other, probed in lost.items():
+        if other < row["id"] and (other in voters or _rebuild_state(probed) == ""):
+            raise Unavailable(f"{probed.node.name} has lost data too, and must be rebuilt first")
     if document["joint"] or not document["committed"]:
         raise Unavailable("a membership change is in progress, and must finish before a rebuild")
+
+
+def _reports_lost_data(probed: view.ProbedNode) -> bool:
+    """Only the node's response counts, and not a status file that it has left on this machine."""
+    if _rebuild_state(probed) is not None:
+        return True
+    if probed.status is not None:
+        return probed.status.has_lost_data
+    return probed.observation.refuses_status and probed.observation.has_lost_data
+
+
+def _rebuild_state(probed: view.ProbedNode) -> str | None:
+    """Return "" if the node responded that it is being rebuilt, the reason if that is blocked, and otherwise None."""
+    source = probed.status or (probed.error.observation(probed.node.me) if probed.error else None)
+    return next((one.exit_reason or "" for one in source.processes if one.name == "rebuild"), None) if source else None
 
 
 def _check_interval(node: NodeConfig) -> None:
