@@ -112,6 +112,25 @@ archiver:
     requests: {cpu: 50m, memory: 256Mi}
     limits: {memory: 2Gi}
 
+# Restores all volumes before the nodes start. docs/operating/kubernetes-backup.md has the procedures.
+restore:
+  # A name for this restore. Each name is restored only once, so these values can stay set.
+  id: ""
+  # The source: upload, archive (the archiver's), volumes (the best survivor), or a URL such as s3://bucket/path.
+  from: ""
+  # The time or revision, and the timeline, to restore from an archive. The default is the latest state.
+  at: ""
+  timeline: ""
+  # A Secret with the object store's environment variables. The default is the archiver's.
+  existingSecret: ""
+  # Annotations for the ServiceAccount NAME-restore, if your cloud grants access to the bucket in that way.
+  serviceAccountAnnotations: {}
+  # Whether a backup or an archive may replace data on the volumes, which is then moved aside.
+  replaceData: false
+  # The options --keep-tokens and --bump-revisions of `vaultdb restore`. With 0, a safe increase is chosen.
+  keepTokens: false
+  bumpRevisions: 0
+
 # A PodMonitor and a PrometheusRule with the alert rules, for the Prometheus Operator.
 podMonitor:
   enabled: false

@@ -30,6 +30,7 @@ ELSEWHERE = {
         ("helm install ", "helm upgrade ", "kubectl delete pvc "),
         ("packaging/test_kubernetes.py", "test_a_cluster_is_installed_heals_is_resized_and_upgraded"),
     ),
+    "secret() { kubectl ": ("packaging/test_kubernetes_restore.py", "test_backup_restore_and_recovery"),
     "hosts=$(printf ": (
         "packaging/test_kubernetes.py",
         "test_own_keys_a_spare_the_archiver_refused_upgrades_and_a_rollback",

@@ -179,6 +179,8 @@ class LogEnd:
     voters: frozenset[int]
     members: tuple[NodeAddress, ...]
     """The addresses of the voters and learners, which the configuration may not list."""
+    is_replacement: bool = False
+    """Whether the cluster knows the node by another log, which was lost. Such a node follows, but does not vote."""
 
     @property
     def position(self) -> tuple[int, int]:
@@ -222,7 +224,9 @@ def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
         NodeAddress(int(node), row["name"], row["host"], row["http_port"], row["peer_port"], row["native_port"])
         for node, row in roster.get("members", {}).items()
     )
-    return end, LogEnd(term, index, commit, header.cluster, header.node, roster.get("cluster_id", ""), voters, members)
+    known_log_id = roster.get("members", {}).get(str(header.node), {}).get("incarnation", "")
+    cluster_id, is_replacement = roster.get("cluster_id", ""), known_log_id not in ("", f"{header.log_id:016x}")
+    return end, LogEnd(term, index, commit, header.cluster, header.node, cluster_id, voters, members, is_replacement)
 
 
 # Verification.

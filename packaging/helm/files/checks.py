@@ -8,7 +8,7 @@ import tomllib
 from decimal import Decimal
 from pathlib import Path
 
-from kube import Document, HookFailed, Release, annotation, kubernetes
+from kube import Document, HookFailed, Release, annotation, kubernetes, restore_record
 
 import vaultdb
 
@@ -66,6 +66,31 @@ def check_cluster_name(release: Release, wanted: str) -> None:
         raise HookFailed(
             f"`config.cluster.name` cannot change from {current} to {wanted}, because a node opens only the data of"
             " its own cluster"
+        )
+
+
+def awaits_restore(release: Release, running: Document) -> bool:
+    """Return whether the pods are held back by a restore that has not replaced any data yet."""
+    current = annotation(running, "vaultdb/restore")
+    is_serving = running.get("status", {}).get("readyReplicas")
+    return bool(current) and not is_serving and restore_record(release, current)["state"] == "copying"
+
+
+def check_restore(release: Release, running: Document | None) -> None:
+    current, wanted = annotation(running, "vaultdb/restore"), release.restore.get("id", "")
+    if current not in ("", wanted) and restore_record(release, current)["state"] == "committed":
+        raise HookFailed(f"the restore {current} is replacing the data already; keep its values until it has finished")
+    if not wanted:
+        return
+    if (record := restore_record(release, wanted))["state"] != "copying":
+        if record["values"] != release.restore:
+            raise HookFailed(
+                f"the restore {wanted} has run with other values; to restore again, set a new `restore.id`"
+            )
+    elif running and not awaits_restore(release, running):
+        raise HookFailed(
+            f"a restore cannot begin while the nodes run. Stop them with `kubectl -n {release.namespace} delete"
+            f" statefulset {release.name} --cascade=foreground`, which keeps the volumes, or remove the value `restore`"
         )
 
 

@@ -24,7 +24,17 @@ from pathlib import Path
 
 import checks
 from cryptography import x509
-from kube import Document, HookFailed, Release, annotation, kubernetes, read_secret, retry, update_secret
+from kube import (
+    Document,
+    HookFailed,
+    Release,
+    annotation,
+    kubernetes,
+    read_secret,
+    restore_record,
+    retry,
+    update_secret,
+)
 
 from vaultdb import config
 from vaultdb.client.admin import ClusterAdmin
@@ -298,6 +308,7 @@ def before(release: Release) -> None:
     checks.check_image(release)
     checks.check_objects(release)
     running = kubernetes("GET", release.path("statefulsets", release.name))
+    checks.check_restore(release, running)
     is_founded = bool(running and checks.is_founded(release, running))
     files, old_root = {}, ""
     if release.secure:
@@ -311,8 +322,15 @@ def before(release: Release) -> None:
     if release.existing_secret:
         check_keys(release, cluster, names - old_names)
 
+    # Pods that wait for a restore never become ready, so a rolling restart could not correct or cancel it.
+    is_changed = annotation(running, "vaultdb/values") != release.values_digest
+    if running and is_changed and checks.awaits_restore(release, running):
+        retry(lambda: delete_stateful_set(release), release.timeout_s)
+        checks.check_restore(release, running)  # Its Job may have committed it meanwhile.
+        running, old_root = None, ""
+
     # A rolling restart waits for each pod to become ready, which none does before the cluster has been founded.
-    is_repair = running and not is_founded and annotation(running, "vaultdb/values") != release.values_digest
+    is_repair = running and not is_founded and is_changed
     if running and is_repair and running.get("status", {}).get("replicas") and not Cluster(release, cluster).exists():
         retry(lambda: delete_stateful_set(release), release.timeout_s)
         running, old_root = None, ""
@@ -332,6 +350,9 @@ def before(release: Release) -> None:
 
 
 def after(release: Release) -> None:
+    if release.restore and restore_record(release, release.restore["id"])["state"] != "finished":
+        return  # A restore may outlast Helm's timeout, so its Job calls this function at the end.
+
     def finish() -> None:
         if release.secure:  # `kubectl apply` starts both Jobs at once, so even the keys may not exist yet.
             fetch_keys(release, may_create=False)

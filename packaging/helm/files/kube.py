@@ -28,7 +28,7 @@ class HookFailed(Exception):
 
 @dataclasses.dataclass(frozen=True)
 class Release:
-    """What templates/hooks.yaml passes in the variable RELEASE."""
+    """What templates/_release.tpl passes in the variable RELEASE."""
 
     name: str
     namespace: str
@@ -50,6 +50,8 @@ class Release:
     """The Helm release, and this chart's place among its subcharts."""
     values_digest: str
     app_version: str
+    restore: Document
+    """The values that say what to restore. It is empty if there is no restore."""
 
     def path(self, kind: str, name: str = "") -> str:
         """Return the API path of an object, or of all objects of this kind."""
@@ -93,6 +95,12 @@ def kubernetes(method: str, path: str, body: Document | list[Document] | None = 
 
 def annotation(found: Document | None, name: str) -> str:
     return str(found["metadata"].get("annotations", {}).get(name, "")) if found else ""
+
+
+def restore_record(release: Release, restore_id: str) -> Document:
+    """Return the record of a restore, which restore.py describes."""
+    found = kubernetes("GET", release.path("configmaps", f"{release.name}-restores")) or {}
+    return dict(json.loads(found.get("data", {}).get(restore_id, '{"state": "copying"}')))
 
 
 def read_secret(release: Release, name: str) -> dict[str, bytes]:

@@ -1,25 +1,14 @@
 {{- /* files/hooks.py explains the two Jobs. Their account, and its right to read the keys, exist only while they run. */}}
 {{- $name := include "vaultdb.name" . }}
-{{- $rights := dict "node" (list "members" "metrics") "monitor" (list "metrics") }}
-{{- if include "vaultdb.archive" . }}{{ $_ := set $rights "archiver" (list "archive") }}{{ end }}
-{{- if .Values.podMonitor.enabled }}{{ $_ := set $rights "prometheus" (list "metrics") }}{{ end }}
 {{- $pods := list }}
-{{- $claims := list }}
+{{- $claims := (include "vaultdb.release" . | fromJson).claims }}
 {{- range until 12 }}{{/* The schema allows nine voters and three spares. */}}
 {{- $pods = append $pods (print $name "-" .) }}
-{{- $claims = append $claims (print "data-" $name "-" .) }}
 {{- end }}
 {{- $statefulSets := list }}
 {{- range list "nodes" "monitor" }}{{/* In both files, the StatefulSet is the last object. */}}
 {{- $statefulSets = append $statefulSets (include (print $.Template.BasePath "/" . ".yaml") $ | splitList "\n---\n" | last | fromYaml) }}
 {{- end }}
-{{- $release := dict "name" $name "namespace" .Release.Namespace "replicas" .Values.replicas "secure" .Values.secure
-  "existing_secret" .Values.existingSecret "token_rights" $rights "timeout_s" .Values.hookTimeoutSeconds
-  "extra_names" .Values.extraNames "cluster_domain" (include "vaultdb.clusterDomain" .) "claims" $claims
-  "labels" (merge (dict "app" $name) (.Values.commonLabels | default dict))
-  "owner" (include "vaultdb.owner" .) "values_digest" (include "vaultdb.valuesDigest" .) "app_version" .Chart.AppVersion
-  "client_names" (include "vaultdb.serviceNames" (list . "client") | fromJsonArray)
-  "monitor_names" (include "vaultdb.serviceNames" (list . "monitor") | fromJsonArray) }}
 {{- $events := dict "before" "pre-install,pre-upgrade,pre-rollback" "after" "post-install,post-upgrade,post-rollback" }}
 {{- $metadata := dict "name" (print $name "-hook") "namespace" .Release.Namespace
   "labels" (include "vaultdb.labels" . | fromYaml) "annotations" (dict
@@ -36,7 +25,7 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch, delete]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-monitor], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-config], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-config, {{ $name }}-restores], verbs: [get]}
   - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [get, patch]}
   {{- if .Values.secure }}
@@ -102,7 +91,7 @@ spec:
         - name: hook
           {{- include "vaultdb.container" $ | nindent 10 }}
           command: [python3, -u, /etc/vaultdb/hooks.py, {{ $hook }}]
-          env: [{name: RELEASE, value: {{ toJson $release | quote }}}]
+          env: [{name: RELEASE, value: {{ include "vaultdb.release" $ | quote }}}]
           resources: {{ include "vaultdb.hookResources" $ }}
           volumeMounts:
             - {name: configuration, mountPath: /etc/vaultdb}

@@ -1,6 +1,6 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "vaultdb.name" . }}
-{{- $own := list $name (print $name "-monitor") (print $name "-archiver") (print $name "-hook") }}
+{{- $own := list $name (print $name "-monitor") (print $name "-archiver") (print $name "-hook") (print $name "-restore") }}
 {{- $selector := dict "matchExpressions" (list (dict "key" "app" "operator" "In" "values" $own)) }}
 {{- $clients := prepend .Values.networkPolicy.clients (dict "podSelector" $selector) -}}
 apiVersion: networking.k8s.io/v1

@@ -10,6 +10,7 @@ metadata:
 data:
   production.toml: | {{- include "vaultdb.config" . | nindent 4 }}
   check-volume.py: | {{- .Files.Get "files/check-volume.py" | nindent 4 }}
+  restore-volume.py: | {{- .Files.Get "files/restore-volume.py" | nindent 4 }}
   copy-keys.sh: | {{- .Files.Get "files/copy-keys.sh" | nindent 4 }}
 ---
 apiVersion: v1
@@ -62,6 +63,7 @@ metadata:
     vaultdb/secure: {{ quote .Values.secure }}
     vaultdb/owner: {{ include "vaultdb.owner" . | quote }}
     vaultdb/extra-names: {{ toJson .Values.extraNames | quote }}
+    vaultdb/restore: {{ (.Values.restore).id | default "" | quote }}
     vaultdb/values: {{ include "vaultdb.valuesDigest" . | quote }}
 spec:
   serviceName: {{ $name }}
@@ -101,6 +103,7 @@ spec:
             - {name: all-keys, mountPath: /etc/vaultdb/all-keys}
             - {name: keys, mountPath: /etc/vaultdb/keys}
         {{- end }}
+        {{- if (.Values.restore).id }}{{ include "vaultdb.restoreContainer" . | nindent 8 }}{{ end }}
         - name: check-volume
           {{- include "vaultdb.container" . | nindent 10 }}
           command: [python3, /etc/vaultdb/check-volume.py, {{ $name }}-client.{{ .Release.Namespace }}.svc]
@@ -154,6 +157,9 @@ spec:
       volumes:
         - {name: configuration, configMap: {name: {{ $name }}-config}}
         - {name: tmp, emptyDir: {}}
+        {{- if (.Values.restore).id }}
+        - {name: restores, configMap: {name: {{ $name }}-restores, optional: true}}
+        {{- end }}
         - {name: namespace, downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}}
         {{- if .Values.secure }}
         - {name: keys, emptyDir: {medium: Memory}}

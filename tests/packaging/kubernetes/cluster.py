@@ -64,6 +64,13 @@ class Kubernetes:
     def __init__(self, directory: Path, process: subprocess.Popen[bytes]) -> None:
         self._directory, self._process = directory, process
         self.office, self.namespace = directory, "default"
+        stand_in = f"{sys.executable} -P {Path(__file__).with_name('kubectl.py')} {directory} {process.pid}"
+        (directory / "bin").mkdir()
+        (directory / "bin/kubectl").write_text(
+            f'#!/bin/sh\ncase $1 in exec | logs | port-forward) exec {stand_in} "$@" ;; esac\n'
+            f'exec {shutil.which("kubectl", path=PATH)} "$@"\n'
+        )
+        (directory / "bin/kubectl").chmod(0o755)
 
     @contextlib.contextmanager
     def new_namespace(self, name: str, *, machines: int) -> Iterator[None]:
@@ -115,11 +122,11 @@ class Kubernetes:
         wait_until(check, what, within_ms=PATIENCE_S * 1000, poll_ms=5000)
 
     def _enter(self, arguments: list[str], stdin: str, *, succeeds: bool) -> str:
-        variables = {"PATH": PATH, "HOME": str(self._directory), "KUBECONFIG": str(self._directory / "kubeconfig")}
+        variables = {"HOME": str(self._directory), "KUBECONFIG": str(self._directory / "kubeconfig")}
         done = subprocess.run(
             ["nsenter", f"--target={self._process.pid}", *arguments],
             input=stdin,
-            env=variables | {"image": "vaultdb"},
+            env=variables | {"PATH": f"{self._directory}/bin:{PATH}", "image": "vaultdb"},
             cwd=self.office,
             capture_output=True,
             text=True,

@@ -208,7 +208,7 @@ class Pod:
             if kind == "secret":
                 data = self.secret(settings.get("secretName") or settings["name"])
             else:
-                texts = self._find(self.kubelet.config_maps, settings["name"])["data"]
+                texts = self._find(self.kubelet.config_maps, settings["name"]).get("data", {})
                 data = {key: text.encode() for key, text in texts.items()}
         except MissingObject:
             if not settings.get("optional"):
