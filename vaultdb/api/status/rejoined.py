@@ -15,8 +15,8 @@ async def check_rejoined(node: Node) -> None:
 
     Other voters are of no use to the quorum, so the node does not wait for them.
     """
-    members = (await node.members(is_stale=False))["members"]
-    if len(members) == 1:
+    members = (await node.members(is_stale=False)).get("members", ())
+    if len(members) <= 1:
         return
     if any(process["name"] == "rebuild" for process in (await node.status())["processes"]):
         raise Unavailable("this node is still being rebuilt")
