@@ -5,7 +5,6 @@ port of a VaultDB node.
 from __future__ import annotations
 
 import re
-import socket
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -81,7 +80,7 @@ class RedisClient:
         self.address, self.trust = address, trust
         self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
         try:
-            self._socket = socket.create_connection((address.host, address.port), timeout_s)
+            self._socket = hosts.connect(address.host, address.port, timeout_s)
             if trust is not None:
                 self._socket = trust.context().wrap_socket(self._socket, server_hostname=address.host)
         except OSError as error:
