@@ -13,7 +13,7 @@ import pytest
 
 from vaultdb import Client
 from vaultdb.cli.moments import MOMENT
-from vaultdb.client._core.history import moment_parameter
+from vaultdb.client._core.revisions.history import moment_parameter
 from vaultdb.client.times import parse_time, utc_of
 from vaultdb.errors import BadRequest
 from vaultdb.testing import MemoryNode

@@ -16,7 +16,7 @@ from tests.client.transports import AsyncNativeOnlyPool, NativeOnlyPool, know_no
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
-from vaultdb.client._core import executor
+from vaultdb.client._core.sending import executor
 from vaultdb.testing import MemoryNode
 
 HISTORY_REVISIONS = 10

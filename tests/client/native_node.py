@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import hiredis
 
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 
 CLUSTER = "c1"
 Script = Callable[[list[bytes]], bytes]

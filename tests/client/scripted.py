@@ -6,9 +6,9 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import MemberAddress, MemberList, NodeReply, RawEvent, Request, WatchRequest, WriteId
+from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.steps import Steps, run
 from vaultdb.errors import Unavailable, VaultError
 from vaultdb.runtime.clock import NS_PER_S

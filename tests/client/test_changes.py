@@ -57,7 +57,7 @@ def get(node: ListeningNode, target: str, method: str = "GET") -> tuple[Any, byt
 def test_changes_are_listed_between_two_times_with_their_authors(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaultdb.client._core.history._PAGE_ROWS", 1)
+    monkeypatch.setattr("vaultdb.client._core.revisions.history._PAGE_ROWS", 1)
     vault.set_retention("risk/")
     with Client(token=node.token("desk7")) as desk:
         first = desk.put_many({"risk/b": b"1", "risk/a": b"1", "other": b"1"})
@@ -101,7 +101,7 @@ def test_all_interfaces_export_the_same_csv(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("vaultdb.api.http.blueprints.history.ROWS_MAX", 2)
-    monkeypatch.setattr("vaultdb.client._core.history._PAGE_ROWS", 2)
+    monkeypatch.setattr("vaultdb.client._core.revisions.history._PAGE_ROWS", 2)
     for value in (b"=1+1", b"-5", 'é,"\n'.encode(), b"\xff"):
         vault.put("@r", value)
     vault.delete("@r")

@@ -18,7 +18,6 @@ from tests.client.scripted import Cluster, Stream, led_by
 from tests.processes import wait_until
 from vaultdb import Client, errors
 from vaultdb.client import JSON, TEXT, Codec, Entry, Event
-from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.requests import (
     KeyRange,
@@ -31,6 +30,7 @@ from vaultdb.client._core.requests import (
     ScanPage,
     WriteId,
 )
+from vaultdb.client._core.runtime.background import BackgroundRunner
 from vaultdb.client.mirrors import Mirror, MirrorState
 
 pytestmark = pytest.mark.system

@@ -18,7 +18,7 @@ import pytest
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client import JSON, Key, mirrors
-from vaultdb.client._core import retry_log
+from vaultdb.client._core.runtime import retry_log
 from vaultdb.errors import Taken, VaultError
 
 LONG_S = 3_600

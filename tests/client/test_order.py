@@ -16,8 +16,8 @@ from tests.client.transports import AsyncNativeOnlyPool, know_no_ports, know_por
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client, limits
 from vaultdb.client import Key
-from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import Batch, KeepLease, KeepSession, NodeReply, Put, Request, WriteId
+from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.errors import Unavailable, Undecided, Unknown, VaultError

@@ -20,8 +20,8 @@ from vaultdb import Client, errors
 from vaultdb.api.gateway.scans.views import CURSORS_MAX
 from vaultdb.cli import cli
 from vaultdb.client import Key
-from vaultdb.client._core import ranges
-from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.reading import ranges
+from vaultdb.client._core.reading.ranges import Paginator
 from vaultdb.client._core.requests import KeyRange, NodeReply, PageRows, ScanPage
 from vaultdb.client.times import resolved
 from vaultdb.storage.reads.scans import VIEW_AGE_NS, VIEW_IDLE_NS

@@ -9,7 +9,7 @@ import pytest
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client import TEXT
-from vaultdb.client._core.freshness import FreshnessProofs
+from vaultdb.client._core.reading.freshness import FreshnessProofs
 from vaultdb.client._transport import in_memory
 from vaultdb.errors import Compacted, Lost
 from vaultdb.testing import MemoryNode
@@ -58,7 +58,7 @@ def test_a_mirror_reloads_and_follows_the_new_cluster(replacing: Replacing) -> N
 def test_a_consumer_does_not_skip_entries_whose_numbers_it_has_seen(
     replacing: Replacing, monkeypatch: pytest.MonkeyPatch, is_scanning: bool
 ) -> None:
-    monkeypatch.setattr("vaultdb.client._core.tapes._SCAN_KEYS", 1 if is_scanning else 10)
+    monkeypatch.setattr("vaultdb.client._core.reading.tapes._SCAN_KEYS", 1 if is_scanning else 10)
     client, replace = replacing
     with client.consume("t/", "router", ttl_s=3_600) as consumer:
         assert len(consumer.poll()) == (1 if is_scanning else 3)

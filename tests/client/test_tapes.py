@@ -17,7 +17,7 @@ from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, errors, limits
 from vaultdb.cli import cli
 from vaultdb.client import JSON, TEXT, ConsumerStatus, Key
-from vaultdb.client._core import ranges, tapes
+from vaultdb.client._core.reading import ranges, tapes
 from vaultdb.testing import MemoryNode
 
 LONG_S = 3_600

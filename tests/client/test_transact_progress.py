@@ -17,8 +17,9 @@ from vaultdb import Client, errors, limits
 from vaultdb.api.gateway import gate
 from vaultdb.api.http.operations import transactions
 from vaultdb.client import DECIMAL
-from vaultdb.client._core import executor, holds
 from vaultdb.client._core.requests import KeepLease, Put
+from vaultdb.client._core.sending import executor
+from vaultdb.client._core.transactions import holds
 from vaultdb.client._transport.async_connections import pool_of
 from vaultdb.testing import MemoryNode
 

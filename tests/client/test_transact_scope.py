@@ -376,7 +376,7 @@ def test_a_reader_finishes_although_each_run_reads_another_key_without_history(c
 
 
 def test_the_copy_of_a_reader_grows_until_it_has_the_keys_without_history(client, other, monkeypatch):
-    monkeypatch.setattr("vaultdb.client._core.read_set._SPANNED_KEYS_MAX", 50)
+    monkeypatch.setattr("vaultdb.client._core.transactions.read_set._SPANNED_KEYS_MAX", 50)
     jobs, runs = [f"jobs/{chr(0x600 - n)}" for n in range(1_000)], itertools.count()
     other.put_many({"head": 0} | {job: n for n, job in enumerate(jobs)})
 

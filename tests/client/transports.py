@@ -8,9 +8,9 @@ from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
-from vaultdb.client._core.nodes import NodePort
-from vaultdb.client._core.ports import NotConnected, must_be_http
 from vaultdb.client._core.requests import ListMembers, MemberList, NodeReply, Request, WriteId
+from vaultdb.client._core.sending.nodes import NodePort
+from vaultdb.client._core.sending.ports import NotConnected, must_be_http
 from vaultdb.client._transport.async_connections import AsyncConnection, AsyncConnectionPool, pool_of
 from vaultdb.client._transport.blocking_connections import BlockingConnection, BlockingConnectionPool
 

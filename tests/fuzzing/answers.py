@@ -9,8 +9,8 @@ from typing import Any
 
 from bench.load.messages import READS, WRITES
 from tests.fuzzing.target import cut, target
-from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._core.requests import ListMembers, RawEvent
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.client._transport import http_format, native_format
 from vaultdb.client._transport.wires import HttpWire
 from vaultdb.errors import VaultError

@@ -23,8 +23,8 @@ from vaultdb.api.resp.commands import hashes, importing, keyspace, stream_reads
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.btree.tree import Tree
-from vaultdb.client._core.read_set import ReadSet
-from vaultdb.client._core.transact import TransactCall
+from vaultdb.client._core.transactions.read_set import ReadSet
+from vaultdb.client._core.transactions.transact import TransactCall
 from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.expressions import compare_of
 from vaultdb.client.mirrors import MirrorState

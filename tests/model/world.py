@@ -68,8 +68,8 @@ class World:
         self.has_small_pages = self.chance(0.5)
         if self.has_small_pages:
             self.note("the client asks for pages of two rows")
-            stack.enter_context(patch("vaultdb.client._core.ranges._PAGE_KEYS_MAX", 2))
-            stack.enter_context(patch("vaultdb.client._core.history._PAGE_ROWS", 2))
+            stack.enter_context(patch("vaultdb.client._core.reading.ranges._PAGE_KEYS_MAX", 2))
+            stack.enter_context(patch("vaultdb.client._core.revisions.history._PAGE_ROWS", 2))
         stack.enter_context(patch("vaultdb.limits.THROTTLE_MS", 0))
         self.has_collections = seed % 100 >= 50
         """Only some runs have Redis collections, because most exports and reverts are then refused."""

@@ -47,7 +47,7 @@ def losing(cluster: LocalCluster, way: str, share: float) -> Iterator[tuple[list
 @pytest.mark.repeats("way")
 @pytest.mark.parametrize("way", ["http", "native"])
 def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster, way: str) -> None:
-    """Planted bug in vaultdb/client/_core/executor.py: each retry uses a new idempotency key, so the sum is too
+    """Planted bug in vaultdb/client/_core/sending/executor.py: each retry uses a new idempotency key, so the sum is too
     high.
     """
     with (

@@ -11,7 +11,7 @@ import pytest
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client import Key
-from vaultdb.client._core.executor import RetryBudget
+from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.errors import BadRequest, Busy, Incomplete, NotFound
 from vaultdb.files.records import ImportRecord
 from vaultdb.files.store import TransferStore

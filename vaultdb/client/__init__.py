@@ -27,8 +27,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.history import Moment
     from vaultdb.client._core.requests import Bounded, Comparison, Operation, Read
+    from vaultdb.client._core.revisions.history import Moment
     from vaultdb.client.asynchronous import AsyncClient, AsyncHistoricalView, AsyncScanIterator, AsyncWatchIterator
     from vaultdb.client.batches import BatchBuilder, PendingResult
     from vaultdb.client.blocking import Client, HistoricalView, ScanIterator, WatchIterator
@@ -122,7 +122,7 @@ __all__ = [
 ]
 
 _MODULES = {
-    "_core.history": ("Moment",),
+    "_core.revisions.history": ("Moment",),
     "_core.requests": ("Bounded", "Comparison", "Operation", "Read"),
     "asynchronous": ("AsyncClient", "AsyncHistoricalView", "AsyncScanIterator", "AsyncWatchIterator"),
     "batches": ("BatchBuilder", "PendingResult"),

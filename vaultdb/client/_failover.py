@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from vaultdb.client._core.executor import RequestExecutor, RetryBudget
+from vaultdb.client._core.sending.executor import RequestExecutor, RetryBudget
 from vaultdb.errors import Busy, Unavailable, VaultError
 from vaultdb.runtime import clock
 

@@ -10,12 +10,14 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
-from vaultdb.client._core import callbacks, event_loops, retention, revert, scopes
-from vaultdb.client._core.blocks import entered_once, is_interrupted
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.history import HistoryCalls, Moment
 from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.revisions import retention, revert
+from vaultdb.client._core.revisions.history import HistoryCalls, Moment
+from vaultdb.client._core.runtime import callbacks, event_loops
+from vaultdb.client._core.runtime.blocks import entered_once, is_interrupted
 from vaultdb.client._core.steps import Steps, run_async
+from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
 from vaultdb.client.batches import BatchBuilder

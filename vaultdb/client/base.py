@@ -10,14 +10,14 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
-from vaultdb.client._core import scopes
-from vaultdb.client._core.background import BackgroundRunner
-from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.ranges import Paginator, ResumingWatcher
+from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
+from vaultdb.client._core.runtime.background import BackgroundRunner
+from vaultdb.client._core.runtime.blocks import Uncopyable
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
+from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client.codecs import BYTES, Codec

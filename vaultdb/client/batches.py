@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from vaultdb import limits
-from vaultdb.client._core import blocks, retry_log
 from vaultdb.client._core.calls import ClientCalls, revision_of
 from vaultdb.client._core.requests import UNBOUNDED, Append, Batch, Delete, Get, NodeReply, Operation, Put, key_of
+from vaultdb.client._core.runtime import blocks, retry_log
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 

@@ -9,13 +9,15 @@ from decimal import Decimal
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
-from vaultdb.client._core import callbacks, retention, revert, scopes
-from vaultdb.client._core.background import BackgroundRunner
-from vaultdb.client._core.blocks import entered_once
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.history import HistoryCalls, Moment
 from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.revisions import retention, revert
+from vaultdb.client._core.revisions.history import HistoryCalls, Moment
+from vaultdb.client._core.runtime import callbacks
+from vaultdb.client._core.runtime.background import BackgroundRunner
+from vaultdb.client._core.runtime.blocks import entered_once
 from vaultdb.client._core.steps import Steps, run
+from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
 from vaultdb.client.batches import BatchBuilder

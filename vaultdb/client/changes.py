@@ -6,8 +6,8 @@ import threading
 from collections import deque
 from typing import Any, Generic, Protocol, Self
 
-from vaultdb.client._core.blocks import Uncopyable
-from vaultdb.client._core.history import ChangePages
+from vaultdb.client._core.revisions.history import ChangePages
+from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client.base import V, exclusive
 from vaultdb.client.values import Change
 from vaultdb.files import change_csv

@@ -13,13 +13,13 @@ from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Generic, NamedTuple, Self
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
-from vaultdb.client._core import retry_log
-from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.ranges import read_range
+from vaultdb.client._core.reading.ranges import read_range
+from vaultdb.client._core.reading.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
+from vaultdb.client._core.runtime import retry_log
+from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.steps import SleepStep, Steps
-from vaultdb.client._core.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client.base import V
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.environment import whoami

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from vaultdb.client._core.nodes import LOCAL_NODES, addresses_of, scheme_of
+from vaultdb.client._core.sending.nodes import LOCAL_NODES, addresses_of, scheme_of
 from vaultdb.errors import ConfigInvalid
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from vaultdb.client._core.requests import (
     prefix_of,
     seconds_of,
 )
-from vaultdb.client._core.retry_log import RetryLog
+from vaultdb.client._core.runtime.retry_log import RetryLog
 from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text, reads_decimals
 from vaultdb.errors import BadRequest
 

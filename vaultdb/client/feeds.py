@@ -2,8 +2,8 @@
 
 A feed has one batch in flight at a time, as an ordinary write of the client's session. If the batch fails, its values
 go back to the front of the queue, unless newer ones have replaced them. Before the feed sends anything else, it fences
-the failed batch (_core/sessions.py), so that batch cannot overwrite a later value. It also waits until the cluster is
-available, because a node without a leader would hold the next batch while its values grow old.
+the failed batch (_core/sending/sessions.py), so that batch cannot overwrite a later value. It also waits until the
+cluster is available, because a node without a leader would hold the next batch while its values grow old.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from math import inf
 from typing import Any, Generic
 
 from vaultdb import limits
-from vaultdb.client._core import blocks, forks, retry_log, scopes
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import BACKOFF_S_MIN
 from vaultdb.client._core.requests import CheckHealth, Delete, PutMany, Txn, key_of, seconds_of
+from vaultdb.client._core.runtime import blocks, forks, retry_log
+from vaultdb.client._core.sending.executor import BACKOFF_S_MIN
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
-from vaultdb.client._core.turns import Waiter
+from vaultdb.client._core.transactions import scopes
+from vaultdb.client._core.transactions.turns import Waiter
 from vaultdb.client.base import V
 from vaultdb.client.expressions import ttl_ms_of
 from vaultdb.errors import Lost, TooLarge, Unavailable, Undecided, Unknown, Untrusted, VaultError

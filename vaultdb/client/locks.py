@@ -16,10 +16,8 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from vaultdb.client._core import blocks, callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.ranges import ResumingWatcher
+from vaultdb.client._core.reading.ranges import ResumingWatcher
 from vaultdb.client._core.requests import (
     Comparison,
     Get,
@@ -35,6 +33,8 @@ from vaultdb.client._core.requests import (
     key_of,
     seconds_of,
 )
+from vaultdb.client._core.runtime import blocks, callbacks, forks, retry_log
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.expressions import Key
 from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Undecided, VaultError

@@ -3,8 +3,8 @@
 A mirror is loaded at one revision, and its watch starts at the next. So it misses no change and never goes back in
 time, unless the cluster is replaced, in which case it is loaded again.
 
-Its age is the time since the client asked for the latest proof (_core/freshness.py) whose revision the mirror has
-reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound. A
+Its age is the time since the client asked for the latest proof (_core/reading/freshness.py) whose revision the mirror
+has reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound. A
 second thread or task asks for the proofs, because under load a read takes long enough to delay the changes.
 """
 
@@ -20,13 +20,13 @@ from math import inf
 from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar
 
 from vaultdb import limits
-from vaultdb.client._core import callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
-from vaultdb.client._core.executor import BACKOFF_S_MAX
-from vaultdb.client._core.identity import ClusterIdentity
-from vaultdb.client._core.ranges import CHECK_S, ResumingWatcher, read_range
+from vaultdb.client._core.reading.identity import ClusterIdentity
+from vaultdb.client._core.reading.ranges import CHECK_S, ResumingWatcher, read_range
 from vaultdb.client._core.requests import KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
+from vaultdb.client._core.runtime import callbacks, forks, retry_log
+from vaultdb.client._core.sending.executor import BACKOFF_S_MAX
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.values import Event, Snapshot
 from vaultdb.errors import BadRequest, Compacted, Lost, TooStale, Unreadable, VaultError
@@ -481,7 +481,9 @@ class AsyncMirror(Mirror[V]):
 
     async def wait(self, revision: int, *, timeout_s: float | None = None) -> None:  # type: ignore[override]
         """Wait until the mirror includes the write that returned `revision`. Raises the errors of `Mirror.wait`."""
-        from vaultdb.client._core.event_loops import LoopEvent  # Programs with a blocking client do not load asyncio.
+        from vaultdb.client._core.runtime.event_loops import (
+            LoopEvent,  # Programs with a blocking client do not load asyncio.
+        )
 
         reached = LoopEvent()
         with self._followed().waiting(revision, timeout_s, reached.set) as seconds:

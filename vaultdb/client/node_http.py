@@ -11,7 +11,7 @@ import json
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from vaultdb import limits
-from vaultdb.client._core.nodes import NodeEndpoint
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.client._transport.blocking_connections import BlockingConnection
 from vaultdb.client._transport.error_decoder import decode_http_error, extension_error
 from vaultdb.client._transport.http_format import RawResponse

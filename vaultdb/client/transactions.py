@@ -9,15 +9,16 @@ from decimal import Decimal
 from typing import Any, Generic, TypeVar
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
-from vaultdb.client._core import callbacks, forks, scopes, unfinished
-from vaultdb.client._core.blocks import Uncopyable
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.requests import UNBOUNDED, Delete, GetMany, SingleWrite, integer_of, key_of, keys_of
-from vaultdb.client._core.scopes import Scope
+from vaultdb.client._core.runtime import callbacks, forks
+from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.steps import AwaitStep, Steps, WaitStep
-from vaultdb.client._core.transact import Advance, Attempt, TransactCall
-from vaultdb.client._core.turns import Waiter, queues_of
+from vaultdb.client._core.transactions import scopes, unfinished
+from vaultdb.client._core.transactions.scopes import Scope
+from vaultdb.client._core.transactions.transact import Advance, Attempt, TransactCall
+from vaultdb.client._core.transactions.turns import Waiter, queues_of
 from vaultdb.client.base import V
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import BaseConsumer, number_in
@@ -290,7 +291,7 @@ async def transact_async(
     """Implement `AsyncClient.transact`, which must be decorated with `starts_when_called`."""
     import asyncio  # Programs with a blocking client do not load it.
 
-    from vaultdb.client._core.event_loops import LoopEvent
+    from vaultdb.client._core.runtime.event_loops import LoopEvent
 
     if callbacks.for_async(_FUNCTION, function) is None:
         raise BadRequest(f"{_FUNCTION} must be a function, not None")

@@ -29,8 +29,8 @@ from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes, Recheck
-from vaultdb.client._core.nodes import DEFAULT_PORT
 from vaultdb.client._core.requests import seconds_of
+from vaultdb.client._core.sending.nodes import DEFAULT_PORT
 from vaultdb.client._transport import in_memory
 from vaultdb.config import ApiSettings, StorageSettings
 from vaultdb.errors import NotFound, Unavailable, Undecided

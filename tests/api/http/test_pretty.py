@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from tests.processes import PATIENCE_S
-from vaultdb.client._core.nodes import addresses_of
+from vaultdb.client._core.sending.nodes import addresses_of
 from vaultdb.client.node_http import NodeHttpClient
 from vaultdb.testing import MemoryNode
 

@@ -15,7 +15,7 @@ from bench.checkers import revisions
 from bench.checkers.watches import CHANGE, WatchFrame
 from vaultdb import AsyncClient, Client
 from vaultdb.client import DECIMAL_JSON, JSON, TEXT, Key
-from vaultdb.client._core import revert
+from vaultdb.client._core.revisions import revert
 from vaultdb.testing import MemoryNode
 
 BUGS = {

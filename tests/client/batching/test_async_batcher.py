@@ -14,7 +14,6 @@ from tests.client.transports import know_no_ports, use_transport
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, errors
 from vaultdb.client._batching.batch_queue import QUEUES_MAX
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import (
     STALE,
     Batch,
@@ -31,6 +30,7 @@ from vaultdb.client._core.requests import (
     TxnReply,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 
 pytestmark = pytest.mark.system

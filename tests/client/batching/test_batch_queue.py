@@ -8,7 +8,6 @@ import pytest
 
 from tests.client.scripted import Cluster, led_by
 from vaultdb.client._batching.batch_queue import execute_batch
-from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._core.requests import (
     Batch,
     GetMany,
@@ -22,6 +21,7 @@ from vaultdb.client._core.requests import (
     TxnReply,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.errors import Forbidden, VaultError
 
 SECRET = "k13"

@@ -13,8 +13,8 @@ from tests.client.transports import use_transport
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client._batching.batch_queue import QUEUES_MAX, WRITES
-from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import Batch, NodeReply, OpenSession, Request, WriteId
+from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.errors import NotANumber, OutOfRange, Unknown
 from vaultdb.runtime.clock import sleep_ms

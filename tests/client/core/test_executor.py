@@ -8,9 +8,7 @@ import pytest
 
 from tests.client.scripted import Cluster, Script, Stream, led_by
 from vaultdb import limits
-from vaultdb.client._core.executor import SESSION_TTL_MS
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
-from vaultdb.client._core.ranges import ResumingWatcher, read_range
+from vaultdb.client._core.reading.ranges import ResumingWatcher, read_range
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     STALE,
@@ -31,6 +29,8 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.sending.executor import SESSION_TTL_MS
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.config import ApiSettings
 from vaultdb.errors import (
     Busy,

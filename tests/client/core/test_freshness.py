@@ -11,8 +11,7 @@ from tests.client.scripted import Cluster, Stream, led_by
 from vaultdb import limits
 from vaultdb.client import TEXT
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
-from vaultdb.client._core.ranges import ResumingWatcher
+from vaultdb.client._core.reading.ranges import ResumingWatcher
 from vaultdb.client._core.requests import (
     Get,
     KeyRange,
@@ -26,6 +25,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client.mirrors import MirrorState
 from vaultdb.errors import BadRequest, Forbidden, Unavailable, Unknown
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S

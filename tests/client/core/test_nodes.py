@@ -2,7 +2,7 @@
 
 import random
 
-from vaultdb.client._core.nodes import NodeSelector
+from vaultdb.client._core.sending.nodes import NodeSelector
 
 
 def test_retries_reach_every_node_even_if_their_pauses_outlast_the_backoff() -> None:

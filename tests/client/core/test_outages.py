@@ -10,7 +10,7 @@ import pytest
 from tests.client.scripted import Cluster
 from vaultdb.client import BYTES
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.reading.ranges import Paginator
 from vaultdb.client._core.requests import KeyRange, NodeReply, PageRows, ScanPage, TxnReply
 from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.locks import Lock

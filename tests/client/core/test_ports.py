@@ -15,8 +15,6 @@ import pytest
 from tests.client.native_node import NativeNode
 from tests.client.transport.test_native import echo, value
 from tests.processes import wait_until
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort, NodeSelector
-from vaultdb.client._core.ports import PortSelector
 from vaultdb.client._core.requests import (
     Get,
     KeyRange,
@@ -30,6 +28,8 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort, NodeSelector
+from vaultdb.client._core.sending.ports import PortSelector
 from vaultdb.client._core.steps import run, run_async
 from vaultdb.client._transport import async_connections, blocking_connections
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
@@ -47,7 +47,7 @@ OVER_HTTP = b"over HTTP"
 def long_backoff(monkeypatch):
     """Keep a failed port's backoff from ending during a test, however slowly the test runs."""
     for name in ("_PORT_BACKOFF_S_MIN", "_PORT_BACKOFF_S_MAX"):
-        monkeypatch.setattr(f"vaultdb.client._core.nodes.{name}", 3600)
+        monkeypatch.setattr(f"vaultdb.client._core.sending.nodes.{name}", 3600)
 
 
 class FakeHttpPool(BlockingConnectionPool):

@@ -14,10 +14,6 @@ from bench.harness.cluster import LocalCluster
 from tests.client.scripted import Cluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
-from vaultdb.client._core import forks
-from vaultdb.client._core.executor import DISCOVERY_INTERVAL_S
-from vaultdb.client._core.nodes import NodeEndpoint
-from vaultdb.client._core.read_routing import REPLICATION_NS, SLOW_READS_MAX, SURVEY_INTERVAL_NS
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     STALE,
@@ -33,6 +29,10 @@ from vaultdb.client._core.requests import (
     Request,
     WriteId,
 )
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.executor import DISCOVERY_INTERVAL_S
+from vaultdb.client._core.sending.nodes import NodeEndpoint
+from vaultdb.client._core.sending.read_routing import REPLICATION_NS, SLOW_READS_MAX, SURVEY_INTERVAL_NS
 from vaultdb.errors import Unavailable, Unknown, VaultError
 
 LEADER = "node0"

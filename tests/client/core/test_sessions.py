@@ -8,9 +8,9 @@ import threading
 import pytest
 
 from vaultdb import limits
-from vaultdb.client._core import forks
 from vaultdb.client._core.requests import WriteId
-from vaultdb.client._core.sessions import SessionPool
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.sessions import SessionPool
 
 
 def opened(names: SessionPool, session: str) -> WriteId:

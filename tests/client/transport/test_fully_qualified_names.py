@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector, addresses_of
 from vaultdb.client._core.requests import MemberAddress, MemberList
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodeSelector, addresses_of
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.cluster.provisioning.authority import CertificateAuthority

@@ -8,7 +8,6 @@ from concurrent.futures import Executor
 
 import pytest
 
-from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._core.requests import (
     Delete,
     Get,
@@ -20,6 +19,7 @@ from vaultdb.client._core.requests import (
     ReadLevel,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.client._transport.http_format import RawResponse, SseParser, decode_response, encode_request
 from vaultdb.client._transport.native_format import INCOMPLETE
 from vaultdb.client._transport.wires import HttpWire

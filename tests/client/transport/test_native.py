@@ -14,8 +14,8 @@ import pytest
 from tests.client.native_node import NativeNode
 from tests.client.transports import AsyncNativeOnlyPool, NativeOnlyPool
 from tests.processes import PATIENCE_S
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import Batch, Get, GetMany, Increment, KeyRange, Put, ScanPage, WatchRequest, WriteId
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._transport.async_connections import AsyncConnection
 from vaultdb.client._transport.native_format import NotNative, decode_reply, encode_request, parse_error_reply
 from vaultdb.client._transport.wires import wire_of

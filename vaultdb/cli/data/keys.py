@@ -18,8 +18,8 @@ from vaultdb.cli.moments import MOMENT
 from vaultdb.errors import Incomplete, VaultError
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.history import Moment
     from vaultdb.client._core.requests import Read
+    from vaultdb.client._core.revisions.history import Moment
     from vaultdb.client.blocking import Client
 
 _TERMINAL_ENTRIES = 100

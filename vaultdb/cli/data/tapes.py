@@ -30,7 +30,7 @@ def append(
 
     Without VALUE, the contents of standard input are used. Exit status 4 if the outcome is unknown.
     """
-    from vaultdb.client._core.tapes import entry_key
+    from vaultdb.client._core.reading.tapes import entry_key
 
     number = client.append(prefix, read_value(value, is_hex=is_hex), ttl_s=ttl)
     if as_json:

@@ -14,6 +14,7 @@ import click
 from vaultdb.cli import output
 from vaultdb.cli.data.keys import printable
 from vaultdb.cli.data.txn_text import ParsedTxn
+from vaultdb.client._core.reading.tapes import entry_key
 from vaultdb.client._core.requests import (
     Append,
     Comparison,
@@ -26,7 +27,6 @@ from vaultdb.client._core.requests import (
     Put,
     RangeState,
 )
-from vaultdb.client._core.tapes import entry_key
 from vaultdb.client.values import Entry, Outcome
 from vaultdb.errors import BadRequest, TooLarge
 from vaultdb.kv import commands

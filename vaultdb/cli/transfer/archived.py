@@ -13,7 +13,7 @@ from vaultdb.cli.connection import explicit_client_args
 from vaultdb.cli.console import exit_on_termination
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
-from vaultdb.client._core import revert
+from vaultdb.client._core.revisions import revert
 from vaultdb.client.environment import nodes_or_default
 from vaultdb.client.values import Difference, Entry, RevertPreview
 from vaultdb.errors import ConfigInvalid, Unavailable

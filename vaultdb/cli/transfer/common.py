@@ -14,7 +14,7 @@ from vaultdb.cli.admin_client import admin_of, admin_timeout_s
 from vaultdb.cli.connection import explicit_client_args
 from vaultdb.cli.console import exit_on_termination
 from vaultdb.cli.options import ClusterOptions
-from vaultdb.client._core.executor import ATTEMPT_TIMEOUT_S_MAX
+from vaultdb.client._core.sending.executor import ATTEMPT_TIMEOUT_S_MAX
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.client.environment import nodes_or_default
 from vaultdb.cluster import discovery

@@ -16,7 +16,7 @@ import click
 
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
-from vaultdb.client._core.history import moment_parameter
+from vaultdb.client._core.revisions.history import moment_parameter
 from vaultdb.errors import shown
 from vaultdb.files import disk_space, encoding, exporter, sources
 from vaultdb.files.csv_writer import CsvWriter

@@ -19,10 +19,10 @@ from vaultdb.client._batching.batch_queue import (
     kind_of,
 )
 from vaultdb.client._batching.task_order import TaskOrder
-from vaultdb.client._core.event_loops import LoopLocal, fail
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.order import Ticket, WriteOrder, waited_too_long, written_keys
 from vaultdb.client._core.requests import Request, SingleRequest
+from vaultdb.client._core.runtime.event_loops import LoopLocal, fail
+from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.order import Ticket, WriteOrder, waited_too_long, written_keys
 from vaultdb.client._core.steps import Steps, WaitStep, run_async
 from vaultdb.errors import Undecided, VaultError
 

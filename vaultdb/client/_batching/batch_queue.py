@@ -21,8 +21,6 @@ from itertools import accumulate, islice
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.order import Ticket, written_keys
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     STALE,
@@ -38,6 +36,8 @@ from vaultdb.client._core.requests import (
     SingleRequest,
     Txn,
 )
+from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.order import Ticket, written_keys
 from vaultdb.client._core.steps import Steps
 from vaultdb.client._transport.error_decoder import strip_batch_position
 from vaultdb.errors import Forbidden, VaultError

@@ -23,10 +23,10 @@ from vaultdb.client._batching.batch_queue import (
     execute_unqueued,
     kind_of,
 )
-from vaultdb.client._core import forks
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.order import ThreadTicket, WriteOrder
 from vaultdb.client._core.requests import SingleRequest
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.order import ThreadTicket, WriteOrder
 from vaultdb.client._core.steps import Steps, Transport, resume, run
 from vaultdb.errors import Undecided, Unknown, VaultError
 from vaultdb.runtime import clock

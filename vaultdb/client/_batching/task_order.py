@@ -20,7 +20,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from vaultdb.client._core.order import RANGES
+from vaultdb.client._core.sending.order import RANGES
 
 if TYPE_CHECKING:
     import asyncio

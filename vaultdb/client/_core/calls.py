@@ -10,10 +10,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
-from vaultdb.client._core.amounts import WholeAmount
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable, unreadable_error
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.ranges import Paginator, ResumingWatcher, read_range
+from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher, read_range
 from vaultdb.client._core.requests import (
     Append,
     Comparison,
@@ -46,6 +44,8 @@ from vaultdb.client._core.requests import (
     seconds_of,
     value_of,
 )
+from vaultdb.client._core.sending.amounts import WholeAmount
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BUILT_IN, BYTES, DECIMAL, Codec, codec_of, reads_decimal_text, reads_decimals
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of

@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, SupportsIndex
 
 from vaultdb import decimals, limits
-from vaultdb.client._core.retry_log import RetryLog
+from vaultdb.client._core.runtime.retry_log import RetryLog
 from vaultdb.errors import BadRequest, TooLarge, shown
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
+from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.errors import VaultError
 
 

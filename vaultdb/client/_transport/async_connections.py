@@ -9,9 +9,6 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Self
 
-from vaultdb.client._core.event_loops import LoopLocal, fail, start
-from vaultdb.client._core.nodes import NodePort
-from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.requests import (
     Get,
     GetMany,
@@ -24,6 +21,9 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.runtime.event_loops import LoopLocal, fail, start
+from vaultdb.client._core.sending.nodes import NodePort
+from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.steps import Steps, run_async
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative

@@ -14,10 +14,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from vaultdb.client._core import forks
-from vaultdb.client._core.nodes import NodePort
-from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WatchRequest, WriteId
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.nodes import NodePort
+from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative

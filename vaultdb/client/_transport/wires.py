@@ -11,8 +11,8 @@ from typing import Any
 
 import httptools
 
-from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
+from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._transport import http_format, native_format
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client.environment import client_name

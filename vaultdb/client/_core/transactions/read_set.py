@@ -12,12 +12,12 @@ from functools import partial
 from os.path import commonprefix
 
 from vaultdb import limits
-from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
-from vaultdb.client._core.prefetch import MISSING, Prefetched, Row, prefetch
-from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.reading.ranges import Paginator
 from vaultdb.client._core.requests import Comparison, GetMany, KeyRange, KeyState, RangeState, ScanPage, key_of
+from vaultdb.client._core.sending.executor import BACKOFF_S_MIN, RequestExecutor
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
-from vaultdb.client._core.turns import Waiter, queues_of
+from vaultdb.client._core.transactions.prefetch import MISSING, Prefetched, Row, prefetch
+from vaultdb.client._core.transactions.turns import Waiter, queues_of
 from vaultdb.errors import BadRequest, Compacted, CursorExpired, Forbidden, TooLarge
 
 _SINGLE_KEYS_MAX = 16

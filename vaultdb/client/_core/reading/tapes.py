@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.identity import ClusterIdentity
-from vaultdb.client._core.ranges import Paginator, ResumingWatcher
+from vaultdb.client._core.reading.identity import ClusterIdentity
+from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import Delete, KeyRange, ScanPage, WatchRequest
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import Compacted, Conflict, CursorExpired, Incomplete, TooLarge, VaultError

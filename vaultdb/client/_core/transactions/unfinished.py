@@ -14,8 +14,8 @@ from types import AsyncGeneratorType, CellType, CoroutineType, FunctionType, Gen
 from typing import Any, Self
 from weakref import WeakSet
 
-from vaultdb.client._core import scopes
-from vaultdb.client._core.scopes import Scope
+from vaultdb.client._core.transactions import scopes
+from vaultdb.client._core.transactions.scopes import Scope
 from vaultdb.client.base import BaseClient
 
 _LAZY = (CoroutineType, GeneratorType, AsyncGeneratorType, map, filter)

@@ -14,14 +14,7 @@ from functools import partial
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.client._core import forks
-from vaultdb.client._core.amounts import DecimalSupport
-from vaultdb.client._core.batch_retries import Attempts, BatchSender, TxnSupport, final_results, has_written, undecided
-from vaultdb.client._core.freshness import FreshnessProofs
-from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
-from vaultdb.client._core.order import WriteOrder
-from vaultdb.client._core.ports import PortSelector
-from vaultdb.client._core.read_routing import ReadRouter
+from vaultdb.client._core.reading.freshness import FreshnessProofs
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     TRANSACTIONS,
@@ -45,8 +38,22 @@ from vaultdb.client._core.requests import (
     WriteId,
     WriteRequest,
 )
-from vaultdb.client._core.retry_log import RetryLog
-from vaultdb.client._core.sessions import SessionPool
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.runtime.retry_log import RetryLog
+from vaultdb.client._core.sending.amounts import DecimalSupport
+from vaultdb.client._core.sending.batch_retries import (
+    Attempts,
+    BatchSender,
+    TxnSupport,
+    final_results,
+    has_written,
+    undecided,
+)
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodeSelector
+from vaultdb.client._core.sending.order import WriteOrder
+from vaultdb.client._core.sending.ports import PortSelector
+from vaultdb.client._core.sending.read_routing import ReadRouter
+from vaultdb.client._core.sending.sessions import SessionPool
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.errors import (
     Busy,

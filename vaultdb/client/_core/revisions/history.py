@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
-from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.reading.ranges import Paginator
 from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of, read_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.times import resolved

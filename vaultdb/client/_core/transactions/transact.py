@@ -19,11 +19,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from vaultdb import decimals
-from vaultdb.client._core import holds
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import BACKOFF_S_MAX
-from vaultdb.client._core.prefetch import Prefetched, Row, encoded
-from vaultdb.client._core.read_set import ReadSet, contains
 from vaultdb.client._core.requests import (
     Append,
     Comparison,
@@ -37,9 +33,13 @@ from vaultdb.client._core.requests import (
     Txn,
     TxnReply,
 )
-from vaultdb.client._core.scopes import Scope
+from vaultdb.client._core.sending.executor import BACKOFF_S_MAX
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
-from vaultdb.client._core.turns import Waiter, queues_of
+from vaultdb.client._core.transactions import holds
+from vaultdb.client._core.transactions.prefetch import Prefetched, Row, encoded
+from vaultdb.client._core.transactions.read_set import ReadSet, contains
+from vaultdb.client._core.transactions.scopes import Scope
+from vaultdb.client._core.transactions.turns import Waiter, queues_of
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.locks import Lock

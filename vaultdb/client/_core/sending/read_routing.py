@@ -14,8 +14,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
-from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.requests import CheckHealth, Get, GetMany, MemberList, ReadRequest, Request, ScanPage
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.steps import SendStep, SpawnStep, Steps
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US

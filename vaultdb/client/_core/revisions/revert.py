@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
-from vaultdb.client._core.history import HistoryCalls, Moment
 from vaultdb.client._core.requests import KeyRange, Operation, PutString, key_of
+from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.expressions import Key

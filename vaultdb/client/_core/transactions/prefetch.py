@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.history import HistoryCalls
 from vaultdb.client._core.requests import Get, KeyRange, KeyState, ScanPage, Txn
+from vaultdb.client._core.revisions.history import HistoryCalls
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BYTES
 from vaultdb.errors import BadRequest, Compacted, Forbidden, NotFound, TooLarge

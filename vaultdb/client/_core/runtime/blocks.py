@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, NoReturn, TypeVar, cast
 
-from vaultdb.client._core import retry_log
+from vaultdb.client._core.runtime import retry_log
 from vaultdb.errors import BadRequest
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.requests import Comparison, Get, NodeReply, Txn
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BYTES
 from vaultdb.errors import BadRequest, ChangeRefused, VaultError

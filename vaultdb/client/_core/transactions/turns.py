@@ -12,7 +12,7 @@ from itertools import cycle
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
-from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps, WaitStep
 
 T = TypeVar("T")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.executor import RetryBudget
 from vaultdb.client._core.requests import HistoryRequest, NodeReply, integer_of, key_of, seconds_of
+from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.values import RetentionRule
 from vaultdb.errors import BadRequest, NotFound

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import (
     NATIVE_CURSOR,
     CheckHealth,
@@ -23,6 +22,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.steps import SendStep, Steps
 from vaultdb.errors import BadRequest, Unauthorized, Unavailable
 from vaultdb.net.tokens import NO_TOKEN, TokenSource

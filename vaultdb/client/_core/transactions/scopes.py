@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from vaultdb.client._core import forks
-from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.executor import RequestExecutor
 
 innermost: ContextVar[Scope | None] = ContextVar("vaultdb_scope", default=None)
 

@@ -19,8 +19,8 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from vaultdb import limits
-from vaultdb.client._core.order import RANGES, written_keys
 from vaultdb.client._core.requests import WriteId, WriteRequest
+from vaultdb.client._core.sending.order import RANGES, written_keys
 
 _PRIVATE = "/own/"
 

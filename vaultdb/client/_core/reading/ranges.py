@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from vaultdb import limits
-from vaultdb.client._core import forks
-from vaultdb.client._core.executor import BACKOFF_S_MAX, BACKOFF_S_MIN, RequestExecutor, RetryBudget
-from vaultdb.client._core.identity import ClusterIdentity
-from vaultdb.client._core.nodes import NodeEndpoint
+from vaultdb.client._core.reading.identity import ClusterIdentity
 from vaultdb.client._core.requests import Get, KeyRange, KeyState, NodeReply, PageRows, RawEvent, ScanPage, WatchRequest
+from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.sending.executor import BACKOFF_S_MAX, BACKOFF_S_MIN, RequestExecutor, RetryBudget
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.client._core.steps import EventStream, ReceiveStep, SleepStep, Steps
 from vaultdb.errors import BadRequest, Busy, Compacted, CursorExpired, Forbidden, Unavailable, VaultError
 from vaultdb.runtime.clock import NS_PER_S

@@ -6,9 +6,9 @@ from the old one. This module does no I/O.
 
 from __future__ import annotations
 
-from vaultdb.client._core.executor import RequestExecutor, RetryBudget
-from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._core.requests import ListMembers, MemberList, NodeReply, ScanPage, WatchRequest
+from vaultdb.client._core.sending.executor import RequestExecutor, RetryBudget
+from vaultdb.client._core.sending.nodes import NodeEndpoint
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.errors import Unavailable, VaultError
 
