@@ -32,6 +32,7 @@ def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cl
     assert "All 2,000 prices are present" in done.stdout
     output = " ".join(done.stdout.split())
     assert "each exactly once, and all 20 positions are correct" in output
+    assert f"in the monitor at http://127.0.0.1:{fresh_cluster.monitor_port}" in output
     assert "All 5 nodes hold the same" in output
 
 
@@ -77,3 +78,9 @@ def test_an_interrupted_demo_restarts_the_leader(demo: scenario.Demo) -> None:
     with pytest.raises(KeyboardInterrupt):
         demo.run(Mock(side_effect=KeyboardInterrupt), restarted.append)
     assert restarted == ["node0"]
+
+
+def test_entries_that_change_no_key_do_not_make_the_nodes_differ(demo: scenario.Demo) -> None:
+    digests = [{"applied_index": index, "revision": 7, "keys": 1, "digest": "ab"} for index in range(3)]
+    demo._admin_of = Mock(return_value=Mock(digest=digests.pop))  # type: ignore[method-assign]
+    assert demo._wait_for_equal_digests()

@@ -93,10 +93,9 @@ def report_errors() -> Iterator[None]:
             yield
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
-    except click.ClickException as error:  # It may quote any argument.
-        error.message = spell(error.message)
-        if isinstance(error, click.UsageError) and _PASSWORD.search(message := error.format_message()):
-            raise click.UsageError(_without_passwords(message), error.ctx) from None
+    except click.UsageError as error:  # It may quote any argument.
+        if (message := spell(_without_passwords(error.format_message()))) != error.format_message():
+            raise click.UsageError(message, error.ctx) from None
         raise
     except ConfigInvalid as error:
         advise(f"Error: {_without_passwords(str(error))}", err=True)

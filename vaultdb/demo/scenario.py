@@ -197,7 +197,10 @@ class Demo:
         return not failures
 
     def _wait_for_equal_digests(self) -> bool:
-        """Wait until all nodes report the same digest at the same applied index. Return False after CATCH_UP_MS."""
+        """Wait until all nodes report the same digest at the same revision. Return False after CATCH_UP_MS.
+
+        Their applied indexes may differ, because even an idle cluster appends entries while the digests are computed.
+        """
         deadline_ns = deadline_after_ms(CATCH_UP_MS)
         digests: list[dict[str, Any]] = []
         while ms_until(deadline_ns) > 0:
@@ -205,11 +208,11 @@ class Demo:
                 digests = [self._admin_of([node]).digest() for node in self._nodes]
             except Unavailable:
                 digests = []
-            if digests and len({(d["applied_index"], d["digest"]) for d in digests}) == 1:
+            if digests and len({(d["revision"], d["digest"]) for d in digests}) == 1:
                 same = digests[0]
                 self._console.print(
                     f"All {len(self._nodes)} nodes hold the same {same['keys']:,} keys: digest {same['digest'][:16]}…"
-                    f" at index {same['applied_index']:,}, revision {same['revision']:,}."
+                    f" at revision {same['revision']:,}."
                 )
                 return True
             sleep_ms(PAUSE_MS)

@@ -13,7 +13,7 @@ LOCAL_CONFIG = Path("config/local.toml")
 """The configuration that commands look for in the working directory. launcher.py looks next to itself instead."""
 _OPTIONS = ("--config", "--data", "--set")
 _SYSTEM_PATH = ("/usr/local/bin", "/usr/bin", "/bin")
-_ADVICE = re.compile(r"(?<=`)vaultdb ([^`]+)|(?<=[:|] )vaultdb (?=[a-z])")
+_ADVICE = re.compile(r"(?<=`)vaultdb ([^`]+)|(?<=[:| ] )vaultdb (?=[a-z])")
 _NEEDS_CLUSTER = re.compile(r"(start|stop|status|logs|restart|rebuild|add|members|cluster|archive|token|config keys)\b")
 
 

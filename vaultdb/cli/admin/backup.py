@@ -11,7 +11,7 @@ from typing import NamedTuple
 import click
 
 from vaultdb.cli.admin_client import admin_of
-from vaultdb.cli.console import DefaultCommandGroup, exit_on_termination, warn
+from vaultdb.cli.console import DefaultCommandGroup, advise, exit_on_termination, warn
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, PATH
 from vaultdb.client.admin import ClusterAdmin
@@ -50,7 +50,7 @@ class _Target(NamedTuple):
             with progress.display("upload", manifest.total_bytes) as advance:
                 timeline.add_base(self.directory, advance)
             name = f"{self.store.location}, timeline {timeline.name}"
-        click.echo(backup.summary(name, manifest, keys, started_ns))
+        advise(backup.summary(name, manifest, keys, started_ns))
 
 
 @contextlib.contextmanager
@@ -240,7 +240,7 @@ def rebuild_node(options: ClusterOptions, name: str, force: bool, discard: bool)
     configuration = options.cluster().config
     name = next((one.name for one in configuration.nodes if name == str(one.id)), name)
     _, admin = options.connect()
-    work = rebuild.Rebuild(configuration, name, admin, click.echo)
+    work = rebuild.Rebuild(configuration, name, admin, advise)
     work.run(
         force=force,
         discard=discard,

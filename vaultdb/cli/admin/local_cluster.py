@@ -135,7 +135,7 @@ def stop(
         )
     if not cluster.launcher and not running:
         click.echo("Nothing is running here.")
-        if hint := _other_data_hint(options):
+        if hint := _other_data_hint(options) or discovery.other_cluster_hint(cluster.config):
             click.echo(f"{hint}.", err=True)
     elif cluster.launcher and not elsewhere:
         click.echo("The cluster is stopped.")

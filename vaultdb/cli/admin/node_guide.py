@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 
 from vaultdb.cli.console import echo_if_possible
@@ -43,7 +44,7 @@ def start(node: NodeConfig, options: ClusterOptions) -> None:
 def _describe(probed: view.ProbedNode, options: ClusterOptions) -> str:
     """Return the message for a node that is ready or has no majority. Its log explains all other states."""
     node, status, data = probed.node, probed.status, probed.node.config.data_path
-    if status is None or not probed.has_role or probed.supervisor is None:
+    if status is None or not probed.has_role or (probed.supervisor or {}).get("pid") != os.getppid():
         return ""
     if probed.serves:
         return f"{node.name} is ready at {node.http_url}. Ctrl-C stops it."

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from vaultdb.cli.console import exit_on_termination, warn
+from vaultdb.cli.console import advise, exit_on_termination, warn
 from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
@@ -100,7 +100,7 @@ def restore_backup(
         f" revision is {restored.revision + 1}. You can start the new cluster now."
     )
     if restored.notice:
-        click.echo(restored.notice)
+        advise(restored.notice)
 
 
 @contextmanager

@@ -112,6 +112,9 @@ class ReceivedSnapshots:
         """
         for other in [other for other, index in self.sealed.items() if index > last_index]:
             self._drop(other)
+        if not self._directory.exists():  # Someone has deleted it while the node was running.
+            self._directory.mkdir(mode=0o700)
+            sync_directory(self._directory.parent)
         path = self.partial(name)
         path.mkdir(mode=0o700, exist_ok=True)
         (path / MANIFEST_NAME).write_text(json.dumps(manifest.document()), encoding="utf-8")
