@@ -22,6 +22,7 @@ from vaultdb.runtime.command_line import spell
 @pytest.fixture(autouse=True)
 def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home").mkdir()
     monkeypatch.chdir(tmp_path)
 
 
@@ -91,3 +92,10 @@ def test_a_failed_demo_keeps_the_logs_that_it_names(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(local_cluster, "start_detached", fail)
     output = CliRunner().invoke(cli, "demo --data x", obj=Setting(defaults.LOCAL, lambda: None)).output
     assert run(output.split("`")[1].removeprefix("vaultdb ")) == "the cause\n"
+
+
+def test_config_keys_accepts_the_id_of_a_node() -> None:
+    run("config init c.toml --secure")
+    before = Path("keys/node1.crt").read_bytes()
+    run("config keys 1 --config c.toml")
+    assert Path("keys/node1.crt").read_bytes() != before

@@ -241,6 +241,7 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
         (source, ("--set", "cluster.name=other"), "belongs to the cluster 'local', not to 'other'"),
         (source, ("--node", "node9"), "use --node to recover it as one of node0, node1"),
         (source, ("--node", "node2"), "data already exists"),
+        (source, ("--node", "2"), "data already exists"),
         (source, ("--other", str(tmp_path / "none")), "is not a node's data directory"),
         (damaged, ("--data", str(tmp_path / "new")), "is damaged"),
     ):
@@ -313,7 +314,7 @@ def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, r
     running.problem = status, {"detail": "not with this token"}
     assert "running node node4 has newer data than the node being recovered: not with this token" in refusal(config)
     assert "unknown node 'node9' in --ignore" in refusal(config, "--ignore", "node9")
-    assert recover(config, config.node(3).data_dir, "--ignore", "node4").exit_code == 0
+    assert recover(config, config.node(3).data_dir, "--ignore", "4" if status == 403 else "node4").exit_code == 0
 
 
 def test_an_incomplete_status_stops_the_recovery_unless_the_node_is_empty(config: Config, running: FakeNode) -> None:

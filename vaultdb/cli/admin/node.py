@@ -51,7 +51,8 @@ def node(
     """Run one node in the foreground, for production use. It logs to standard error, and stops on SIGTERM.
 
     DIRECTORY is the data directory, as with --data. With it, the node also says how to start the nodes that it needs
-    for a majority, and when it is ready.
+    for a majority, and when it is ready. If all nodes are on loopback, it also shortens the default
+    `cluster.founding_timeout_ms` to 500.
 
     With --join, the node is added to a running cluster as a learner. Its data directory is named after it. Use the same
     command to start it again.
