@@ -9,6 +9,7 @@ import structlog
 
 from tests.simulation.bugs.finding import find
 from tests.simulation.bugs.planting import BUGS, planted
+from tests.simulation.plan import TRANSACTION_SEEDS
 from tests.simulation.runner import quiet
 
 pytestmark = pytest.mark.sources  # The simulation subclasses RaftNode.
@@ -29,7 +30,13 @@ def test_each_bug_can_be_planted(number: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("number", range(len(BUGS)), ids=[bug.plant.__name__ for bug in BUGS])
+@pytest.mark.parametrize(
+    "number",
+    [
+        pytest.param(number, id=bug.plant.__name__, marks=pytest.mark.ci if bug.first == TRANSACTION_SEEDS else ())
+        for number, bug in enumerate(BUGS)
+    ],
+)
 def test_the_simulation_finds_each_planted_bug(number: int) -> None:
     """The pinned seed finds the bug immediately. After a change to the code, the search may need more seeds."""
     bug = BUGS[number]

@@ -24,6 +24,7 @@ from tests.simulation.plan import (
     READ_LEASE_SEEDS,
     READ_PATH_SEEDS,
     STANDBY_SEEDS,
+    TRANSACTION_SEEDS,
 )
 from tests.simulation.real_logs import RealLogCluster
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
@@ -268,3 +269,19 @@ def test_decisions_that_ignore_broken_links_are_found(monkeypatch, name, violati
     monkeypatch.setattr(f"vaultdb.consensus.members.connectivity.Connectivity.{name}", lambda *_: ())
     with pytest.raises(SimulationFailed, match=violation):
         all(map(run_seed, range(LINK_SEEDS, LINK_SEEDS + 100)))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(0, 12, marks=pytest.mark.ci), (12, 60)])
+def test_waiting_requests_keep_their_promises(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(TRANSACTION_SEEDS + seed).figures())
+    for name in ("turns", "holds", "waiters", "pieces", "blocking_pops", "abandoned", "revocations", "expiries"):
+        assert figures[name] > seeds / 2, name
+    assert all(figures[f"fault_{name}"] for name in ("crash", "partition", "lag", "loss"))
+
+
+def test_a_seed_of_waiting_requests_can_be_replayed() -> None:
+    first, second = (run_seed(TRANSACTION_SEEDS + 1, keep_all=True).world.trace for _ in range(2))
+    assert first == second

@@ -15,6 +15,7 @@ from tests.simulation.bugs import (
     read_leases,
     read_path,
     reads,
+    transactions,
     wake_ups,
 )
 
@@ -29,5 +30,6 @@ __all__ = [
     "read_leases",
     "read_path",
     "reads",
+    "transactions",
     "wake_ups",
 ]

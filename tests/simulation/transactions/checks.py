@@ -21,6 +21,8 @@ from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import unpack
 
 SECRET = "stored with the revocation"
+_EXPIRY_LATE_MS_MAX = limits.HOLD_MS_MAX + 200
+"""A holder may defer the expiry of its keys, which then waits for the next entry."""
 _TAG = re.compile(rb"<(\d+)\.(\d+)>")
 _KINDS = {commands.PIECE: "piece", commands.ASSEMBLE: "large_commit"}
 _TARGETS = {commands.TURN: "turn", commands.HOLD: "hold", commands.WAIT: "waiter"}
@@ -47,8 +49,8 @@ class Checks:
         for key, value in machine._state.changes.items():
             if value is None and key.startswith(b"cache/"):
                 self.counts["expiries"] += 1
-                if binding_of(self.store.data[key])[0] > stamp_ms:
-                    raise Violation(f"{key!r} has expired early")
+                if not 0 <= (late_ms := stamp_ms - binding_of(self.store.data[key])[0]) <= _EXPIRY_LATE_MS_MAX:
+                    raise Violation(f"{key!r} has expired {late_ms} ms after its deadline")
         machine.write()
         for position, item in enumerate(unpack(proposal.payload)):
             machine.apply([item], continues_proposal=position > 0)

@@ -129,7 +129,8 @@ class Client(asyncio.Transport):
 
     def send(self) -> None:
         data, self._unsent = self._unsent, b""
-        self._protocol.data_received(data)
+        if data and self.left_ns is None:
+            self._protocol.data_received(data)
 
     def leave(self) -> None:
         """Close the connection in one of the two ways that a node can see."""

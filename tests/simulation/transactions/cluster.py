@@ -87,7 +87,8 @@ class TransactionCluster:
         self._expire()
         await asyncio.sleep(0.1)
         faults = [self._disturb(node) for node in self._nodes if self._has_faults]
-        await asyncio.gather(*map(self._use, range(_CLIENTS)), self._clear_cache(), self._revoke(), *faults)
+        clients = [*map(self._use, range(_CLIENTS)), self._clear_cache(), self._delay_pop()]
+        await asyncio.gather(*clients, self._revoke(), *faults)
         await self._until("a closed connection is still busy", lambda: not any(n.connections.open for n in self._nodes))
         await asyncio.sleep(10)
         for client in self.checks.clients:
@@ -142,14 +143,43 @@ class TransactionCluster:
         await self._exchange(client)
         client.leave()
 
+    async def _delay_pop(self) -> None:
+        """One long script pushes a job while another waits to hold the list. The worker leaves at about that time."""
+        await self._pause(_LOAD_S)
+        clients = worker, producer, counter = [await self._connect(_LASTING_TOKENS[1]) for _ in range(3)]
+        worker.add("BLMOVE jobs taken/@ LEFT LEFT 0", is_short=False, blocks=True)
+        producer.add_script("produce", 10, "jobs")
+        counter.add_script("count", self._rng.choice((14, 14, 30)), "jobs")
+        for client in clients:
+            client.send()
+            await self._pause(0.4)
+        await self._exchange(producer)
+        for client in clients:
+            await self._pause(1)
+            client.leave()
+
     async def _revoke(self) -> None:
-        for _ in range(self._rng.choice((0, 2, 5))):
+        for _ in range(self._rng.choice((0, 2, 4))):
             await self._pause(_LOAD_S / 2)
             busy = [client.token for client in self.checks.clients if client.unanswered and client.left_ns is None]
             if names := [name for name in self._tokens if name in busy and name not in _LASTING_TOKENS]:
                 self._tokens.remove(name := self._rng.choice(names))
                 self.checks.counts["revocations"] += 1
-                self._store_tokens(name)
+                await self._revoke_while_waiting(name)
+
+    async def _revoke_while_waiting(self, token: str) -> None:
+        """Revoke a token while one of its writes waits for a hold, and one of its reads waits for the log."""
+        clients = holder, writer, reader = [await self._connect(one) for one in (_LASTING_TOKENS[0], token, token)]
+        holder.add_script("compute", 14, "held")
+        writer.add("MSET done/@ 1 held 1")
+        for client in (reader, holder, writer):
+            client.send()
+            await self._pause(0.6)
+        self._store_tokens(token)
+        reader.add(f"GET secret/{token}", writes=False)
+        await asyncio.gather(*map(self._exchange, clients))
+        for client in clients:
+            client.leave()
 
     def _store_tokens(self, revoked: str = "") -> None:
         valid = [token_table.AccessToken(one, tokens.digest_of(one), ALL_RIGHTS, 0, 0) for one in self._tokens]
@@ -182,6 +212,8 @@ class TransactionCluster:
         for node in self._nodes:
             if node.gateway.gate.holds or node.gateway.gate.turn_listeners:
                 raise Violation(f"a hold or a ticket is left at {node.name}")
+        if not self._has_faults and any(b"jobs" in row for _, row in self.checks.stored(rows.WAITERS)):
+            raise Violation("the registration of a waiter without a timeout is left")
         await asyncio.gather(*map(self._check_permits, self._nodes))
         # What a failed node could not release has a deadline, after which the next request removes it.
         deadline_s = self.loop.time() + (_END_S if self._has_faults else 0)

@@ -1,0 +1,54 @@
+"""Bugs of Redis requests that wait. Each replaces a whole function."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.simulation.bugs.planting import Patches, bug
+from tests.simulation.plan import TRANSACTION_SEEDS
+from vaultdb.api.auth.authorized_node import AuthorizedNode
+from vaultdb.api.resp.blocking import Waiter
+from vaultdb.api.resp.dispatcher import CommandDispatcher
+from vaultdb.api.resp.txn.permits import Permit
+from vaultdb.api.resp.txn.tickets import Ticket
+from vaultdb.kv.expiry import Expirer
+
+transaction_bug = partial(bug, seeds=200, first=TRANSACTION_SEEDS)
+
+
+@transaction_bug(symptom="a pipeline has a hole", pinned=3)
+def a_pipeline_continues_after_a_cancelled_command(patches: Patches) -> None:
+    patches.setattr(CommandDispatcher, "_stop_if_abandoned", lambda *_: None)
+
+
+@transaction_bug(symptom="after its client had left", pinned=4)
+def a_delayed_pop_is_not_withdrawn(patches: Patches) -> None:
+    patches.setattr(Waiter, "_is_withdrawn", lambda _: False)
+
+
+@transaction_bug(symptom="proposed .* after its revocation", pinned=2)
+def a_waiting_write_keeps_its_token(patches: Patches) -> None:
+    def recheck_write(_node, _commands, _callback, recheck, proceed):
+        return proceed() if recheck is None else recheck(proceed)
+
+    patches.setattr(AuthorizedNode, "_recheck_write", recheck_write)
+
+
+@transaction_bug(symptom="read a value .* after its revocation", pinned=1)
+def a_waiting_read_keeps_its_token(patches: Patches) -> None:
+    patches.setattr(AuthorizedNode, "_recheck_read", lambda _node, _keys, callback, *result: callback(*result))
+
+
+@transaction_bug(symptom="failed without a fault: TRYAGAIN", pinned=2)
+def held_keys_keep_expiring(patches: Patches) -> None:
+    patches.setattr(Expirer, "defer", lambda *_: None)
+
+
+@transaction_bug(symptom="a permit is left|has not ended", pinned=2)
+def a_permit_is_not_released(patches: Patches) -> None:
+    patches.setattr(Permit, "release", lambda _: None)
+
+
+@transaction_bug(symptom="(ticket|turn) is left", pinned=2)
+def a_ticket_does_not_leave_the_line(patches: Patches) -> None:
+    patches.setattr(Ticket, "leave", lambda _: None)
