@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -21,6 +22,7 @@ from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.gateway.pieces import PieceSender
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import write, write_all
 from vaultdb.api.model.results import ReadValues
@@ -103,6 +105,47 @@ def test_a_delayed_pop_is_proposed_only_for_a_connected_client(pop: Any, has_lef
     asyncio.run(scenario())
 
 
+def test_an_abandoned_pipeline_ends_at_a_failed_get() -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        await client.ask(("SET", "a", 1))
+        client.node.refusal = Unavailable("no leader")
+        client.send(("GET", "a"), ("DEL", "a"))
+        client.node.refusal = None
+        client.protocol.eof_received()
+        await client.replies()
+        assert await PatientClient(client.node).ask(("GET", "a")) == [b"1"]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("has_left", "fails"), [(True, True), (True, False), (False, True)])
+@pytest.mark.parametrize("target", ["/key/copy", "/key/copy?pretty"])
+def test_an_abandoned_http_pipeline_ends_at_a_failure(target: str, has_left: bool, fails: bool) -> None:
+    async def scenario() -> None:
+        node = ServedNode(has_tokens=False)
+        await write(node, commands.put([(b"source", b"1")]))
+        ours, theirs = socket.socketpair()
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(node.http_port, theirs)
+        reader, writer = await asyncio.open_connection(sock=ours)
+        node.messages.clear()
+        node.is_paused, node.refusal = True, Unavailable("no leader") if fails else None
+        delete = encode_request("DELETE /key/source", {"Connection": "close"}, b"")
+        writer.write(encode_request(f"PUT {target}", {}, b"1") + delete)
+        await until(lambda: node.messages)
+        if has_left:
+            writer.write_eof()
+        node.is_paused, node.refusal = False, None
+        node.release()
+        received = await reader.read()
+        writer.close()
+        transport.close()
+        assert received.startswith(b"HTTP/1.1 503" if fails else b"HTTP/1.1 200")
+        assert (await node.read(b"source", level=STALE)).value == (b"1" if has_left and fails else None)
+
+    asyncio.run(scenario())
+
+
 # The time.
 
 
@@ -125,6 +168,30 @@ def test_a_wait_does_not_postpone_an_absolute_expiry(monkeypatch: pytest.MonkeyP
         assert await client.ask(("TTL", "a")) == [70]
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_a_set_that_expires_while_it_waits_succeeds(monkeypatch: pytest.MonkeyPatch, is_copied: bool) -> None:
+    """A refusal beside it shortens the list of commands. The gateway may also repeat a write from a copy of that."""
+    clock = Mock(return_value=10_000)
+    monkeypatch.setattr("vaultdb.api.resp.commands.strings.wall_ms", clock)
+
+    async def scenario(node: ServedNode) -> None:
+        await node.create("desk", write=["a"])
+        await write(node, (commands.PUT, [limits.LISTENERS_KEY, b""], 60_000, 0))
+        client, propose = await node.redis("desk", PatientClient), node.propose
+        node.redis_port.notifier.refresh()
+        await until(lambda: node.redis_port.notifier.is_on)
+        if is_copied:
+            node.propose = lambda proposed, *rest, **options: propose([*proposed], *rest, **options)
+        async with delayed(client, b"a", ("SET", "forbidden", 1), ("SET", "a", 1, "EXAT", 20)):
+            clock.return_value = 30_000
+        await turns()
+        assert not client.protocol.dispatcher.is_busy
+        assert (await client.replies())[1] == b"OK"
+        assert is_copied or (await node.read(b"a", level=STALE)).value is None
+
+    with_ports(scenario)
 
 
 # The token.
@@ -214,6 +281,17 @@ def test_a_long_request_of_a_revoked_token_is_stopped(stalls: Stalls) -> None:
         await until(lambda: not (stalls.running or node.gate.holds))
 
     with_ports(scenario)
+
+
+@pytest.mark.parametrize("error", [None, Unknown("timed out")])
+def test_a_large_commit_proposes_no_piece_without_a_recheck(error: Any) -> None:
+    propose, recheck = Mock(), Mock()
+    large = commands.txn([], [commands.op_put(b"a", b"1")], large=True)
+    PieceSender(propose, [large], Mock(), None, recheck).send_next()
+    propose.call_args.args[1]([error])
+    assert propose.call_count == 1
+    recheck.call_args.args[0]()
+    assert propose.call_count == 2
 
 
 def test_a_large_commit_is_given_up_between_its_pieces() -> None:

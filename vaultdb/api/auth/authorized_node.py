@@ -253,7 +253,7 @@ class AuthorizedNode(AwaitableKeys):
                 refusals |= dict.fromkeys(charged, refusal.with_traceback(None))
         if refusals:
             callback = partial(_merge_refusals, refusals, callback)
-            commands = [one for position, one in enumerate(commands) if position not in refusals]
+            commands, recheck = _without_refused(commands, refusals, recheck)
             if idempotency_keys is not None:
                 idempotency_keys = [one for position, one in enumerate(idempotency_keys) if position not in refusals]
             if not commands:
@@ -470,6 +470,20 @@ async def _after(check: Awaitable[None], proceed: Callable[[], None], refuse: Ca
         refuse(refusal)
     else:
         proceed()
+
+
+def _without_refused(
+    commands: Sequence[Command], refusals: dict[int, Rejected], recheck: Recheck | None
+) -> tuple[list[Command], Recheck | None]:
+    """Return the allowed commands, and a recheck that updates them when `recheck` has replaced some of `commands`."""
+    allowed: list[Command] = []
+
+    def update(proceed: Callable[[], None] = lambda: None) -> None:
+        allowed[:] = [one for position, one in enumerate(commands) if position not in refusals]
+        proceed()
+
+    update()
+    return allowed, None if recheck is None else lambda proceed: recheck(partial(update, proceed))
 
 
 def _merge_refusals(refusals: dict[int, Rejected], callback: OnOutcomes, outcomes: list[WriteOutcome]) -> None:

@@ -32,7 +32,8 @@ class PieceSender:
     ) -> None:
         transaction, *self._others = proposed
         assert isinstance(transaction, commands.LargeTxn), "internal error: only a large transaction has pieces"
-        self._propose, self._callback, self._recheck = propose, callback, recheck
+        self._propose, self._callback = propose, callback
+        self._recheck: Recheck = recheck or (lambda proceed: proceed())
         self._idempotency_keys = [*(idempotency_keys or [None] * len(proposed))]
         self._pieces = split(transaction)
         self._name, self._count = os.urandom(commands.UPLOAD_NAME_BYTES), 0
@@ -48,9 +49,7 @@ class PieceSender:
             self._count += 1
             return
         keys = self._idempotency_keys
-        if (
-            self._fingerprint is not None and keys[0] is not None
-        ):  # ASSEMBLE itself differs from one attempt to the next.
+        if self._fingerprint is not None and keys[0] is not None:  # ASSEMBLE itself differs in each attempt.
             keys[0] = keys[0]._replace(request=self._fingerprint.digest())
         self._propose(
             [commands.Assemble(commands.ASSEMBLE, self._name, self._count), *self._others], self._callback, keys
@@ -61,15 +60,13 @@ class PieceSender:
             (outcome,) = outcomes
             if isinstance(outcome, Unknown):
                 if may_resend:
-                    self._send(piece, may_resend=False)
+                    self._recheck(lambda: self._send(piece, may_resend=False))
                     return
                 outcome = Unavailable("a large change was interrupted, so nothing was changed; send it again")
             if isinstance(outcome, VaultError):
                 self._callback([outcome] * (1 + len(self._others)))
-            elif self._recheck is not None:
-                self._recheck(self.send_next)
             else:
-                self.send_next()
+                self._recheck(self.send_next)
 
         self._propose([piece], on_outcome, None)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import select
 from collections.abc import Callable, Collection
 from typing import cast
 
@@ -38,7 +37,7 @@ from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess
 from vaultdb.api.resp.txn.scripts.store import ScriptStore
 from vaultdb.api.resp.unsupported import UnsupportedCommands
 from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
-from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
+from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet, has_hung_up
 from vaultdb.net import hosts
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime import loop_slices
@@ -251,13 +250,7 @@ class RedisConnection(asyncio.Protocol):
         return not self.transport.is_closing() and self.transport.can_write_eof()
 
     def _has_hung_up(self) -> bool:
-        """Return whether the client has disconnected while reading is paused, which the transport does not report."""
-        if not self._is_read_paused or self.transport.is_closing():
-            return False
-        poll = select.poll()
-        if (socket := self.transport.get_extra_info("socket")) is not None:
-            poll.register(socket.fileno(), select.POLLRDHUP)
-        return bool(poll.poll(0))
+        return self._is_read_paused and not self.transport.is_closing() and has_hung_up(self.transport)
 
     def pause_writing(self) -> None:
         self._fast_get_level = None

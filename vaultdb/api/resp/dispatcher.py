@@ -592,6 +592,9 @@ class CommandDispatcher:
             count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
             encoded = b"" if self._close_instead_of(failure) else encode(failure, self.session.protocol) * count
             self._reply_to_first(count, encoded, status_of(failure))
+            self._stop_if_abandoned(failure)
+            if self.session.has_quit:
+                self.waiting.clear()
         self._resume()
 
     def _reply_to_first(self, count: int, encoded: bytes, status: int = 200) -> None:

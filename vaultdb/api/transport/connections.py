@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import select
 from typing import Generic, Protocol, TypeVar
 
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
@@ -11,6 +12,16 @@ SHUTDOWN_GRACE_MS = 200
 """How long idle connections stay open when the server stops. If they were closed at once, requests that are already on
 the network would be lost, and their clients could not know whether they were executed.
 """
+
+
+def has_hung_up(transport: asyncio.BaseTransport) -> bool:
+    """Return whether the client has ended its input. A transport does not report that while reading is paused."""
+    socket = transport.get_extra_info("socket")
+    if socket is None or not hasattr(select, "POLLRDHUP"):
+        return False
+    poll = select.poll()
+    poll.register(socket.fileno(), select.POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 class ClientConnection(Protocol):

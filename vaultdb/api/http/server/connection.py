@@ -23,6 +23,7 @@ from vaultdb.api.http.protocol.responses import HeaderList, HttpAnswer
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.http.server.state import HttpServerState
+from vaultdb.api.transport.connections import has_hung_up
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime import loop_slices
@@ -247,7 +248,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_chunked = request.version == "1.1" and all(name != b"content-length" for name, _ in headers)
         if self._is_chunked:
             headers = [*headers, (b"transfer-encoding", b"chunked")]
-        request.keep_alive = not self._is_last(request)
+        request.keep_alive = not (self._is_last(request) or self._ends_pipeline(status))
         self.transport.write(self._shared.head(status, headers, is_last=not request.keep_alive, request_id=request.id))
 
     def write_chunk(self, chunk: bytes) -> asyncio.Future[None] | None:
@@ -445,10 +446,13 @@ class HttpConnection(asyncio.Protocol):
             if isinstance(answer, bytes):
                 data = self._shared.preamble(200, is_last=is_last, request_id=request.id) + answer
             else:
+                is_last = is_last or self._ends_pipeline(answer.status)
                 head = self._shared.head(answer.status, answer.headers, is_last=is_last, request_id=request.id)
                 data = head if request.method == "HEAD" else head + answer.body
             self.load.sent_bytes += len(data)
             self.transport.write(data)
+        elif not isinstance(answer, bytes):
+            is_last = is_last or self._ends_pipeline(answer.status)
         self._finish_request(is_last=is_last)
 
     def _is_last(self, request: HttpRequest) -> bool:
@@ -460,6 +464,12 @@ class HttpConnection(asyncio.Protocol):
         if len(self._requests) > 1 or self._unparsed:
             return False
         return self._is_closing or (self._shared.is_stopping and not self._in_message)
+
+    def _ends_pipeline(self, status: int) -> bool:
+        """Return whether this node has given up a request of a client that has left. Later ones may rely on it."""
+        if status < Busy.http_status or not self.is_pipelining:
+            return False
+        return self._is_closing or self.transport.is_closing() or has_hung_up(self.transport)
 
     def _finish_request(self, *, is_last: bool) -> None:
         """Remove the request that was just answered, and close the connection if it was the last."""

@@ -138,7 +138,8 @@ def _plan_set_with_options(arguments: Arguments, command: str) -> WritePlan | No
     if returns_previous:
         get = commands.op_get(key)
         return _plan_exchange(key, commands.txn(compares, [get, put], [get]))._replace(replan=replan)
-    return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None, replan=replan)
+    txn = commands.txn(compares, [put])  # Without a condition, the result may be that of the PUT which it replaces.
+    return WritePlan(txn, lambda result: OK if not condition or result.succeeded else None, replan=replan)
 
 
 def _plan_exchange(key: bytes, exchange: commands.Txn) -> WritePlan:

@@ -63,7 +63,8 @@ class Notifier:
         if self.is_due:
             self.refresh()
         if self._has_listeners or self._refresh is not None:
-            events = plan_events(command) if type(command) is not commands.Txn or result.succeeded else []
+            has_failed = type(command) is commands.Txn and command.compares and not result.succeeded
+            events = [] if has_failed else plan_events(command)
             if self._refresh is None:
                 self._publish(events)
             else:
