@@ -213,6 +213,25 @@ def test_a_holder_notices_that_its_key_is_gone(any_client: Any, is_taken_over: b
     assert any_client.get(leader.key) == (b"ann" if is_taken_over else None)
 
 
+@pytest.mark.parametrize("is_taken_over", [False, True])
+def test_a_holder_may_rewrite_its_own_key(client: Any, is_taken_over: bool) -> None:
+    with client.elect("desk", "ann", ttl_s=3_600) as leader:
+        for rewrite in (
+            lambda: client.put(leader.key, b"starting", lease=leader),
+            lambda: client.put_many({leader.key: b"loading"}, lease=leader.id),
+            lambda: client.txn(then=Key(leader.key).put(b"ready", lease=leader)),
+            lambda: None,
+        ):
+            rewrite()
+            client._run(leader._renew())
+            assert leader.is_held
+        if is_taken_over:
+            client.delete(leader.key)
+        client.put(leader.key, b"ready" if is_taken_over else b"bob")
+        with pytest.raises(errors.Lost):
+            client._run(leader._renew())
+
+
 def test_an_idle_consumer_notices_that_its_lock_is_gone(any_client: Any) -> None:
     with any_client.consume("fills/", "risk", ttl_s=1) as consumer:
         any_client.delete("lock/consumer/risk/fills/")

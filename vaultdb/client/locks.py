@@ -12,11 +12,12 @@ import contextlib
 import math
 import sys
 import threading
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Container
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.calls import ClientCalls, lock_rewrites
 from vaultdb.client._core.reading.ranges import ResumingWatcher
 from vaultdb.client._core.requests import (
     Comparison,
@@ -44,6 +45,7 @@ OnLost = Callable[[], object]
 """A function without arguments, which is called when a lease or lock is lost."""
 L = TypeVar("L", bound="Lease")
 
+_REWRITES_MAX = 10_000
 GRACE_S = 2.0
 """How long after `wait_s` the nodes may still answer, so that even `wait_s=0` survives a leader election."""
 
@@ -161,6 +163,9 @@ class Lock(Lease):
     """The fencing token, which is the revision at which the lock was acquired. An external resource can refuse tokens
     smaller than the greatest it has seen.
     """
+    _verified_revision = 0
+    """The latest revision at which a renewal has found that the key belongs to this lock."""
+    _rewrites: Container[int] = ()
     _user: object = None
     """The thread or task that acquired the lock, or that last read from its consumer."""
 
@@ -177,14 +182,33 @@ class Lock(Lease):
     def _verify(self) -> Steps[None]:
         """Read the key, because the lease outlives it if someone deletes or overwrites it."""
         try:
-            answer = yield from self._executor.read(Get(self.key), min(self.left_s / 4, GRACE_S))
+            is_own = yield from self._owns_key(min(self.left_s / 4, GRACE_S))
         except VaultError as error:
             if "limit" in error.about:  # A throttled client keeps its locks, and checks again at the next renewal.
                 return
-            answer = yield from self._executor.read(Get(self.key), self.left_s)
-        assert isinstance(answer.result, KeyState)
-        if answer.result.revision != self.token:
+            is_own = yield from self._owns_key(self.left_s)
+        if not is_own:
             raise Lost(f"the key {self.key} was deleted or overwritten")
+
+    def _owns_key(self, timeout_s: float) -> Steps[bool]:
+        """Return whether the key is unchanged, or has only been rewritten by this process with this lease."""
+        verified = self._verified_revision or self.token
+        answer = yield from self._executor.read(Get(self.key), timeout_s)
+        assert isinstance(answer.result, KeyState)
+        value, revision = answer.result
+        if value is None or (revision > verified and hash(value) not in self._rewrites):
+            return False
+        if revision > verified:  # A successor may have the same value, but only after a deletion.
+            watch = WatchRequest(KeyRange.of_key(self.key), verified + 1)
+            with contextlib.closing(ResumingWatcher(self._executor, watch, timeout_s)) as watcher:
+                while verified < revision:
+                    self.check()
+                    for event in (yield from watcher.next()):
+                        if any(changed is None for _, changed in event.changes):
+                            return False
+                        verified = event.revision
+        self._verified_revision = max(revision, answer.revision)
+        return True
 
 
 _own_locks: WeakValueDictionary[tuple[str, int, str], Lock] = WeakValueDictionary()
@@ -244,6 +268,7 @@ def acquire_lock(
         assert isinstance(attempt.result, TxnReply)
         if attempt.result.succeeded:
             lock.key, lock.token, lock._user = key, attempt.revision, current()
+            lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
             _own_locks[key, lock.token, owner] = lock
             return lock
         yield from lock._release(wait.calls().timeout_s)

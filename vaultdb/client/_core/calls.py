@@ -4,10 +4,12 @@ replies into results.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from decimal import Decimal
 from functools import partial
 from typing import Any, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 from vaultdb import limits
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable, unreadable_error
@@ -55,6 +57,16 @@ from vaultdb.errors import BadRequest, Incomplete, NotANumber, Unreadable, Vault
 V = TypeVar("V")
 _NONE_TYPE = type(None)
 _NOW: Mapping[str, str | int] = {}
+lock_rewrites: WeakValueDictionary[tuple[str, str | None], deque[int]] = WeakValueDictionary()
+"""For the key and lease of each lock of this process, the hashes of the latest values put with both. A holder
+recognizes its own writes by them, because nodes do not show a key's lease to every token.
+"""
+
+
+def _note_rewrite(put: Put) -> Put:
+    if put.lease and (hashes := lock_rewrites.get((put.key, put.lease))) is not None:
+        hashes.append(hash(bytes(put.value)))
+    return put
 
 
 class ClientCalls(Generic[V]):
@@ -130,7 +142,8 @@ class ClientCalls(Generic[V]):
         return decoder.checked({key: decoder.decode(key, value) for key, value in values.items() if value is not None})
 
     def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
-        return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
+        put = Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
+        return put if lease is None else _note_rewrite(put)
 
     def increment(self, key: str, by: int | Decimal, min: int | Decimal | None, max: int | Decimal | None) -> Increment:
         """Build an increment request. Raises BadRequest if an argument is invalid, or if the codec cannot decode the
@@ -165,6 +178,9 @@ class ClientCalls(Generic[V]):
         if not isinstance(values, Mapping):
             raise BadRequest(f"put_many takes a dictionary of keys and values, not {type(values).__name__}")
         request = PutMany(keys_of(values), self._encode_all(values.values()), ttl_ms_of(ttl_s), lease_of(lease))
+        if request.lease:
+            for key, value in zip(request.keys, request.values, strict=True):
+                _note_rewrite(Put(key, value, lease=request.lease))
         return self._put_many(request)
 
     def _put_many(self, request: PutMany) -> Steps[int]:
@@ -267,7 +283,8 @@ class ClientCalls(Generic[V]):
 
     def _operation(self, given: Any) -> Operation:
         if isinstance(given, Put | Append):
-            return given._replace(value=self._for_key(given.key).encode(given.value))
+            encoded = given._replace(value=self._for_key(given.key).encode(given.value))
+            return _note_rewrite(encoded) if isinstance(encoded, Put) else encoded
         if isinstance(given, Increment):
             return self._for_key(given.key)._for_codec(given)
         if not isinstance(given, Operation):
