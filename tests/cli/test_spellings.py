@@ -66,9 +66,11 @@ def test_a_data_directory_with_an_unknown_variable_is_refused() -> None:
 
 
 def test_advice_has_the_users_program_and_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "argv", ["launcher.py", "restart", "node0", "--data", "x"])
+    monkeypatch.setattr(sys, "argv", ["launcher.py", "restart", "node0", "--data", "x", "--set", "a=s3://b:secret@c"])
     assert f"`python3 launcher.py start --data {tmp_path}/x`" in run("restart node0 --data x")
-    assert spell("cat f | vaultdb import -") == "cat f | python3 launcher.py import -"
+    assert spell("cat f | vaultdb import -") == f"cat f | python3 launcher.py import - --data {tmp_path}/x"
+    assert spell("  vaultdb token create a\n") == f"  python3 launcher.py token create a --data {tmp_path}/x\n"
+    assert spell("Run on far: vaultdb rebuild a") == "Run on far: vaultdb rebuild a"
     assert spell("`vaultdb log verify` in /opt/vaultdb now") == "`python3 launcher.py log verify` in /opt/vaultdb now"
 
 

@@ -13,8 +13,12 @@ LOCAL_CONFIG = Path("config/local.toml")
 """The configuration that commands look for in the working directory. launcher.py looks next to itself instead."""
 _OPTIONS = ("--config", "--data", "--set")
 _SYSTEM_PATH = ("/usr/local/bin", "/usr/bin", "/bin")
-_ADVICE = re.compile(r"(?<=`)vaultdb ([^`]+)|(?<=[:| ] )vaultdb (?=[a-z])")
-_NEEDS_CLUSTER = re.compile(r"(start|stop|status|logs|restart|rebuild|add|members|cluster|archive|token|config keys)\b")
+_ADVICE = re.compile(r"(?<=`)vaultdb ([^`]+)|(?<=[| ] )vaultdb ([a-z][^`\n]*)")
+"""Matches a command in backticks, or one that ends a pipeline or an indented line."""
+_NEEDS_CLUSTER = re.compile(
+    r"(start|stop|status|logs|restart|rebuild|add|members|cluster|archive|token|config keys"
+    r"|restore|import|del|history)\b"
+)
 
 
 def program() -> str:
@@ -45,9 +49,10 @@ def spell(message: str) -> str:
     """
 
     def rewritten(advice: re.Match[str]) -> str:
-        command = advice[1] or ""
+        command = advice[1] or advice[2]
         if _NEEDS_CLUSTER.match(command):
-            command += "".join(f" {shlex.join(option)}" for option in _given_options() if option[0] not in command)
+            given = (one for one in _given_options() if not re.search("://.*@", one[1]))  # A URL may have a password.
+            command += "".join(f" {shlex.join(option)}" for option in given if option[0] not in command)
         return _printable(f"{program()} {command}")
 
     return _ADVICE.sub(rewritten, message) if Path(sys.argv[0]).name in ("launcher.py", "vaultdb") else message

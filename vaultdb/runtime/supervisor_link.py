@@ -71,10 +71,10 @@ def apply_log_level(shared: mmap.mmap) -> None:
         logs.set_level(_LOG_LEVELS[level_number - 1])
 
 
-def check_in_place(path: Path, inode: int) -> None:
-    """Raise CorruptData unless `path` exists and has the given inode number."""
+def check_in_place(path: Path, inode: int | None) -> None:
+    """Raise CorruptData unless `path` exists and has the inode number `inode`, if that is given."""
     with contextlib.suppress(OSError):  # A failing disk is reported by whatever uses it.
-        if not inode or inode_of(path) != inode:
+        if not (found := inode_of(path)) or inode not in (found, None):
             raise CorruptData(f"{path} was moved, deleted or replaced while it was in use")
 
 

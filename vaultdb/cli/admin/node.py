@@ -71,7 +71,6 @@ def node(
         raise click.UsageError("DIRECTORY cannot be combined with --data or --join.")
     given, _ = (options if directory is None else replace(options, data_dir=directory)).load()
     if directory is not None:
-        os.environ["VAULTDB_DATA_DIR"] = given.data_dir  # The commands that the node suggests get it from there.
         given = node_guide.with_short_wait(given)
     configuration = memory.fit_to_memory(given, nodes=1)
     try:
@@ -93,6 +92,7 @@ def node(
                 cache_bytes=configuration.cache_bytes,
             )
         if directory is not None:
+            os.environ["VAULTDB_DATA_DIR"] = given.data_dir  # The commands that the node suggests get it from there.
             node_guide.start(this_node, options)
         code = supervisor.run(this_node, parts.mains)
     except Fatal as error:

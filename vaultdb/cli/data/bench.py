@@ -119,7 +119,7 @@ def bench(
                 _warn_about_limits(workload, measured)
     finally:
         if run.has_written:
-            advise(f"Some benchmark keys may remain. To delete them: vaultdb del --prefix {prefix} --yes", err=True)
+            advise(f"Some benchmark keys may remain. To delete them: `vaultdb del --prefix {prefix} --yes`", err=True)
     if as_json:
         output.print_json({**plan._asdict(), "workloads": rows})
 

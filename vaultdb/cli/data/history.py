@@ -77,7 +77,7 @@ def history(
 def _show_key_history(client: Client[bytes], key: str, limit: int | None, *, as_json: bool, as_hex: bool) -> None:
     changes = client.history(key, limit=limit)
     if not changes and not changes.purges:
-        hint = f"For all keys that start with it, use: vaultdb history --prefix {shlex.quote(key)}"
+        hint = f"For all keys that start with it, use `vaultdb history --prefix {shlex.quote(key)}`."
         advise(f"No changes found for this key. {hint}", err=True)
     for change in changes:
         _show_change(key, change, with_key=False, as_json=as_json, as_hex=as_hex)

@@ -48,7 +48,7 @@ def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
     if not lines and sys.stdin.isatty():
         click.echo(_HINT, err=True)
     if lines and " " not in lines[0].strip():  # `vaultdb txn put a 1`
-        raise click.UsageError("each line of the transaction must be in quotes, as in: vaultdb txn 'put KEY VALUE'")
+        raise click.UsageError("each line of the transaction must be in quotes, as in `vaultdb txn 'put KEY VALUE'`")
     text = "\n".join(lines) or sys.stdin.buffer.read().decode(errors="surrogateescape")
     read = txn_json.parse if text.lstrip().startswith("{") else txn_text.parse
     compare, then, otherwise = read(text)

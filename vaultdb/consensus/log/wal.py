@@ -230,7 +230,9 @@ class WriteAheadLog:
     def check_files(self) -> None:
         """Raise CorruptData if a segment is gone. Writes to the open one would succeed, but not survive a restart."""
         for segment in self._segments:
-            check_in_place(segment_path(self._directory, segment.header.number), segment.inode)
+            path = segment_path(self._directory, segment.header.number)
+            # A closed segment need only exist, because some file systems renumber files that are not open.
+            check_in_place(path, segment.inode if segment is self._segments[-1] else None)
 
     def written(self, record: WrittenRecord) -> None:
         """Add a durable record to the index, and delete the segments that it made obsolete."""
