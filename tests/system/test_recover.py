@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import redis
 
 from bench.harness.cluster import ROOT, HttpReply, LocalCluster, kill_now
 from bench.harness.nodes import StandaloneCluster
@@ -120,5 +121,8 @@ def test_a_learner_at_another_site_becomes_the_cluster() -> None:
 
         cluster.join(new, via=learner)
         wait_until(lambda: cluster.get(new, "after") == "1", "the new node has the data")
-        wait_until(lambda: bool(cluster.launch("promote", f"node{new}")), "a promotion")
+        with redis.Redis(port=cluster.ports(new)["native"]) as client:
+            assert client.wait(1, 0) == 0, "a learner is not certain to have a write"
+            wait_until(lambda: bool(cluster.launch("promote", f"node{new}")), "a promotion")
+            wait_until(lambda: client.wait(1, 0) == 1, "WAIT counts the new voter")
         assert cluster.digests(among=[learner, new])["revision"] > BUMP

@@ -138,6 +138,7 @@ class ApiProcess:
             node.me.native_port,
             len(node.config.nodes),
             trust=trust_of(node.config.security),
+            voters=supervision.voters,
         )
         self._redis_connections = RedisConnections(
             local,

@@ -250,6 +250,7 @@ class ConsensusProcess:
                 f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
             )
         self._driver.parts.router.group_commit.is_contended = self._contention.check(now_ns)
+        self._supervision.publish_voters(len(self._driver.parts.raft.membership.voters))
         self._scrub.check()
         self._peers.authenticate(set())  # This logs the aborted handshakes.
         self._snapshots.clean_up(now_ns)

@@ -47,6 +47,8 @@ _LOG_LEVELS plus 1, or 0 if no level is set.
 _COMMANDS_AT = 80
 """The offset in shared memory of the command format version in use (versions.py), which the storage process writes.
 """
+_VOTERS_AT = 81
+"""The offset in shared memory of the number of voters, which the consensus process writes."""
 _LOG_INODE = slice(88, 96)
 """The place in shared memory of the inode number of the log's directory, which the consensus process writes."""
 _LOG_LEVELS = get_args(LogLevel)
@@ -126,6 +128,14 @@ class SupervisorLink:
         done so.
         """
         return max(FIRST.commands, 0 if self.shared is None else self.shared[_COMMANDS_AT])
+
+    def publish_voters(self, count: int) -> None:
+        if self.shared is not None:
+            self.shared[_VOTERS_AT] = min(count, 255)
+
+    def voters(self) -> int:
+        """Return the number of voters that consensus has announced, or 0 if it has not yet done so."""
+        return 0 if self.shared is None else self.shared[_VOTERS_AT]
 
     @property
     def log_inode(self) -> int:

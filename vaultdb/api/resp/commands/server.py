@@ -240,7 +240,8 @@ def _wait(session: RedisSession, arguments: Arguments) -> Reply:
     parse_integer(arguments[0])
     if parse_integer(arguments[1], "ERR timeout is not an integer or out of range") < 0:
         raise CommandError("ERR timeout is negative")
-    return session.server.identity.members // 2
+    identity = session.server.identity
+    return (identity.members if identity.voters is None else identity.voters()) // 2
 
 
 def _waitaof(session: RedisSession, arguments: Arguments) -> Reply:
