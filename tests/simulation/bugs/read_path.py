@@ -133,7 +133,7 @@ def a_write_is_published_before_its_keys(patches: Patches) -> None:
     patches.edit(ValueCache, "write", "self._append(", "self._commit(state); self._append(")
 
 
-@path_bug(pinned=133, symptom=_MIXED)
+@path_bug(pinned=173, symptom=_MIXED)
 def the_api_does_not_notice_overwritten_records(patches: Patches) -> None:
     patches.edit(CacheReader, "lookup", " if words[OLDEST] == oldest else None", "")
 
