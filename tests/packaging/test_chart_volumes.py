@@ -8,6 +8,7 @@ import importlib
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -124,6 +125,20 @@ def test_data_is_not_replaced_unless_the_values_allow_it(script, tmp_path, monke
         with pytest.raises(job.HookFailed, match="data already exists on node2"):
             job.fetch_backup(wanted, None, {"node2": pod})
         assert job.fetch_backup(wanted | {"replaceData": True}, None, {"node2": pod}) == ""
+
+
+def test_a_committed_restore_cannot_be_cancelled_even_without_a_stateful_set(script, monkeypatch):
+    checks, records = script("checks"), {}
+    for module in (checks, script("kube")):
+        monkeypatch.setattr(module, "restore_records", lambda _: records)
+    checks.check_restore(SimpleNamespace(restore={}), None)
+    records["a"] = {"state": "committed", "revision": 5, "values": {"id": "a"}}
+    with pytest.raises(checks.HookFailed, match="the restore a is replacing the data"):
+        checks.check_restore(SimpleNamespace(restore={}), None)
+    for restore_id in "ab":
+        checks.check_restore(SimpleNamespace(restore={"id": restore_id}), None)
+    records["b"] = {"state": "finished", "revision": 9}
+    checks.check_restore(SimpleNamespace(restore={}), None)
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ import tomllib
 from decimal import Decimal
 from pathlib import Path
 
-from kube import Document, HookFailed, Release, annotation, kubernetes, restore_record
+from kube import Document, HookFailed, Release, annotation, kubernetes, restore_record, restore_records
 
 import vaultdb
 
@@ -77,9 +77,12 @@ def awaits_restore(release: Release, running: Document) -> bool:
 
 
 def check_restore(release: Release, running: Document | None) -> None:
-    current, wanted = annotation(running, "vaultdb/restore"), release.restore.get("id", "")
-    if current not in ("", wanted) and restore_record(release, current)["state"] == "committed":
-        raise HookFailed(f"the restore {current} is replacing the data already; keep its values until it has finished")
+    wanted, records = release.restore.get("id", ""), restore_records(release)
+    last = max(records, key=lambda name: records[name].get("revision", 0), default=wanted)
+    # Only some pods may have switched to the data of a committed restore, so only a new restore may take its place.
+    is_new = wanted and restore_record(release, wanted)["state"] == "copying"
+    if last != wanted and records[last]["state"] == "committed" and not is_new:
+        raise HookFailed(f"the restore {last} is replacing the data already; keep its values until it has finished")
     if not wanted:
         return
     if (record := restore_record(release, wanted))["state"] != "copying":

@@ -97,10 +97,14 @@ def annotation(found: Document | None, name: str) -> str:
     return str(found["metadata"].get("annotations", {}).get(name, "")) if found else ""
 
 
-def restore_record(release: Release, restore_id: str) -> Document:
-    """Return the record of a restore, which restore.py describes."""
+def restore_records(release: Release) -> dict[str, Document]:
+    """Return the records of all restores by id. restore.py describes them."""
     found = kubernetes("GET", release.path("configmaps", f"{release.name}-restores")) or {}
-    return dict(json.loads(found.get("data", {}).get(restore_id, '{"state": "copying"}')))
+    return {name: json.loads(text) for name, text in found.get("data", {}).items()}
+
+
+def restore_record(release: Release, restore_id: str) -> Document:
+    return restore_records(release).get(restore_id, {"state": "copying"})
 
 
 def read_secret(release: Release, name: str) -> dict[str, bytes]:
