@@ -160,7 +160,8 @@ def test_prometheus_gets_the_alert_rules_a_token_and_a_job_that_they_match() -> 
 
 @pytest.mark.long
 def test_the_network_policy_admits_all_pods_of_the_chart_and_only_nodes_as_peers() -> None:
-    objects = render(networkPolicy={"enabled": True, "clients": []}, archiver={"location": "s3://bucket"})
+    every_pod = {"archiver": {"location": "s3://bucket"}, "restore": {"id": "a", "from": "archive"}}
+    objects = render(networkPolicy={"enabled": True, "clients": []}, **every_pod)
     templates = [one["spec"]["template"] for one in objects.values() if "template" in one.get("spec", ())]
     peers, clients = objects["NetworkPolicy/vaultdb"]["spec"]["ingress"]
     assert peers == {"ports": [{"port": 12000}], "from": [{"podSelector": {"matchLabels": {"app": "vaultdb"}}}]}
