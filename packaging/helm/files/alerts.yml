@@ -245,6 +245,14 @@ groups:
           summary: "Clients of {{ $labels.instance }} send unsupported Redis commands; `vaultdb status` names them"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
+      - alert: VaultDBLargeHash
+        expr: vaultdb_finding{code="large_hash"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} often rewrites a large JSON hash; `vaultdb status` gives the remedy"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
       - alert: VaultDBSlowWrites
         expr: vaultdb_finding{code="slow_writes"}
         for: 1m
