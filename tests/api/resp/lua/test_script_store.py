@@ -21,10 +21,10 @@ def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
     async def run() -> None:
         keys = LoopNode()
         here, there = ScriptStore(keys, accept), ScriptStore(keys, accept)
-        name = await here.store(TEXT)
+        name = await here.store(keys, TEXT)
         await there.flush()
         assert await there.get(name) is None
-        assert await here.store(TEXT) == name
+        assert await here.store(keys, TEXT) == name
         assert await there.get(name) == TEXT
 
     asyncio.run(run())
@@ -32,10 +32,11 @@ def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
 
 def test_a_node_remembers_no_more_than_the_cluster_keeps() -> None:
     async def run() -> None:
-        here = ScriptStore(LoopNode(), accept)
+        keys = LoopNode()
+        here = ScriptStore(keys, accept)
         texts = [b"%d" % number + b" " * (limits.VALUE_BYTES_MAX - 10) for number in range(20)]
         for text in texts:
-            await here.store(text)
+            await here.store(keys, text)
         known = [text in here for text in texts]
         assert known == sorted(known)
         assert sum(map(len, texts)) > limits.SCRIPTS_BYTES_MAX >= sum(map(len, texts)) * sum(known) // len(texts)
