@@ -23,6 +23,7 @@ from vaultdb.api.resp import blocking
 from vaultdb.api.resp.txn import execution, permits, tickets
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.batches import MergeLimit
+from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.txn.jobs import ScriptJob
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands, rows
@@ -213,6 +214,38 @@ def test_a_delayed_move_costs_no_other_waiter_its_place(monkeypatch: pytest.Monk
         assert await mover.replies() == [b"job"]
 
     asyncio.run(scenario())
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("places", [10, 200], ids=["most have no place", "all have a place"])
+def test_a_large_push_does_not_make_all_waiters_compete(monkeypatch: pytest.MonkeyPatch, places: int) -> None:
+    monkeypatch.setattr("vaultdb.kv.waiters.WAITERS_MAX", places)
+    monkeypatch.setattr(blocking, "_LOST_TURN_S", 0)
+    execute, running, peaks = TxnCoordinator.execute_with_ticket, [], [0]
+    on_registered, answered = tickets.Ticket._on_registered, set()
+
+    async def counted(self, node, session, call, ticket):
+        running.append(ticket)
+        peaks.append(sum(map(bool, running)))
+        try:
+            return await execute(self, node, session, call, ticket)
+        finally:
+            running.remove(ticket)
+
+    monkeypatch.setattr(TxnCoordinator, "execute_with_ticket", counted)
+    monkeypatch.setattr(tickets.Ticket, "_on_registered", lambda *got: (on_registered(*got), answered.add(got[0])))
+
+    async def scenario() -> None:
+        pusher = PatientClient(connections=connections_of(LoopNode(), 201))
+        workers = [PatientClient(connections=pusher.connections) for _ in range(200)]
+        for worker in workers:
+            worker.send(("BLPOP", "jobs", 0))
+        await until(lambda: len(answered) == 200)
+        await pusher.ask(("RPUSH", "jobs", *range(200)))
+        assert sorted([int((await worker.replies())[0][1]) for worker in workers]) == [*range(200)]
+
+    asyncio.run(scenario())
+    assert 0 < max(peaks) <= 20
 
 
 # Long executions.

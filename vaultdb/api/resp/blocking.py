@@ -42,6 +42,10 @@ _REGISTRATION_S = 60
 """The lifetime of a registration, which is renewed after a third of that time."""
 _LOST_TURN_S = 0.5
 """A registered waiter is woken by its turn. In case that notice is lost, it also tries this long after a change."""
+_WOKEN_TICKETS_MAX = 8
+"""A change wakes at most this many waiters that try with their own tickets, because they compete with each other. The
+pops of those wake the next ones.
+"""
 _TOKEN_CHECK_S = 1
 """How often an idle waiter checks that its token is still valid. It also does so before each try."""
 _REGISTERED_BYTES_MAX = 2 * limits.KEY_BYTES_MAX
@@ -80,6 +84,11 @@ class Waiter:
         self._command = command
         self._principal = None if session.login is None else session.login.principal
         self._wakeup = asyncio.Event()
+
+    @property
+    def usable_ticket(self) -> Ticket | None:
+        """The ticket for the next try. Without one, the try can share a commit with those of other waiters."""
+        return None if self.ticket is None or self.ticket.was_refused else self.ticket
 
     def wake(self) -> None:
         self.is_due = True
@@ -192,7 +201,8 @@ class BlockedClients:
     async def _try(self, node: Node, waiter: Waiter) -> Reply:
         was_due, waiter.is_due, reply = waiter.is_due, False, None
         try:
-            reply = await self._transactions.execute_with_ticket(node, waiter.session, waiter.call, waiter.ticket)
+            ticket = waiter.usable_ticket
+            reply = await self._transactions.execute_with_ticket(node, waiter.session, waiter.call, ticket)
             return reply
         finally:
             # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
@@ -254,8 +264,12 @@ class BlockedClients:
                 self._wake(key, waiter.kind, 1)
 
     def _wake(self, key: bytes, kind: str, count: int | None) -> None:
+        tickets = 0
         for waiter in islice(self._waiters[key].get(kind, ()), count):
             waiter.on_change()
+            tickets += waiter.usable_ticket is not None
+            if tickets == _WOKEN_TICKETS_MAX:
+                break
 
     async def _follow_history(self) -> None:
         position: int | None = None
