@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("rel
 
 ROOT_TOKEN = tokens.generate()
 LIMITS = "limits/"
-REASONS = ("`vaultdb cluster upgrade`", "runs an earlier release, which does not support this request")
+REASONS = ("launcher.py cluster upgrade", "runs an earlier release, which does not support this request")
 """The error messages of a new node and of an old one. The command may be sent to either."""
 
 
