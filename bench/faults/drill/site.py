@@ -148,7 +148,7 @@ class Site(StandaloneCluster):
 
     def recreate_tokens(self, host: int, output: str) -> None:
         """Run the `token` commands that `restore` or `recover` has printed, and hand out the new tokens."""
-        for words in map(shlex.split, re.findall(r"^  vaultdb (token .*)$", output, re.MULTILINE)):
+        for words in map(shlex.split, re.findall(r"^  .*? (token .*)$", output, re.MULTILINE)):
             if words[1] == "create":
                 self.cli(host, *words, "--file", str(self.token_file("new")), token=ROOT_TOKEN)
                 self.token_file("new").replace(self.token_file(words[2]))
