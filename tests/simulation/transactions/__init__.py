@@ -1,6 +1,6 @@
 """Requests that wait: three nodes with the real Redis connections, tokens, executor, Lua, gate and state machine.
 
-A single log stands in for Raft, which the other seeds cover. The clients use only the Redis protocol, and the checks
+A single log replaces Raft, which the other seeds cover. The clients use only the Redis protocol, and the checks
 look at their replies and at the committed log.
 
     loop       an event loop, clocks and random numbers that the seed determines

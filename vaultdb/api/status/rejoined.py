@@ -1,4 +1,4 @@
-"""Checks whether a node that has just started can stand in for any other voter, so that the next one may be stopped.
+"""Checks whether a node that has just started can replace any other voter, so that the next one may be stopped.
 
 A node is ready as soon as it reaches the leader. If it has a new address, though, another voter may still resolve its
 name to the old one, and the two could not elect a leader together.
