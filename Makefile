@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo help check test test-long test-release chaos bench docs site dist deb lock clean tools release-tools
+.PHONY: run demo help check test test-long test-release coverage chaos bench docs site dist deb lock clean tools release-tools
 
 run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
@@ -36,6 +36,11 @@ test-long: tools ## run the long tests of real clusters, security, the browser a
 # TESTS=<files or folders> runs a part.
 test-release: release-tools ## run the tests of packaging, third-party servers and the fault campaigns (root)
 	$(PYTEST) -m release $(TESTS)
+
+# The test that counts bytecodes is left out, because it would also count those that record the branches.
+coverage: export PYTEST_ADDOPTS += --deselect tests/system/test_budget.py::test_a_put_has_not_become_more_expensive
+coverage: tools ## list the branches that `test` and `test-long` do not take, in any process (root)
+	$(BIN)/python -m tests.branch_coverage $(MAKE) --keep-going test test-long
 
 # The Debian packages that long tests need, as program:package or file:package. They are installed if the user is root.
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
