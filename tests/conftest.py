@@ -75,11 +75,11 @@ _PROGRAM_TESTS = tuple(f"tests/released/test_{name}.py" for name in ("http", "pa
 is always tested.
 """
 _CHUNK_SIZES = (
-    "kv.state.READ_KEYS",
-    "kv.transactions.READ_KEYS",
-    "kv.transactions._RANGE_STEP_KEYS_MAX",
-    "kv.write_buffer._INSORT_MAX",
-    "kv.write_buffer._READ_AHEAD_MAX",
+    "kv.state.overlay.READ_KEYS",
+    "kv.execution.transactions.READ_KEYS",
+    "kv.execution.transactions._RANGE_STEP_KEYS_MAX",
+    "kv.state.write_buffer._INSORT_MAX",
+    "kv.state.write_buffer._READ_AHEAD_MAX",
     "limits.STEP_ROWS",
     "storage.db.cached_store.KEYS_AT_ONCE",
 )

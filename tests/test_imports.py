@@ -78,7 +78,7 @@ ALLOWED: dict[str, set[str]] = {
     # A restore keeps the roles in the stored table of tokens.
     "maintenance.restored_tokens": {"api.auth.token_table", "api.auth.rights", "kv.store", "storage", *SHARED},
     # An export from an archive keeps the type of a Redis string.
-    "maintenance.archive.undo": {"maintenance", "kv.hashes", "kv.store", "storage", *SHARED},
+    "maintenance.archive.undo": {"maintenance", "kv.encoding.hashes", "kv.store", "storage", *SHARED},
     "demo": {"cluster", "supervisor", "client", *SHARED},
     "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
     # `vaultdb txn` reads JSON with the parser of POST /txn.

@@ -1,15 +1,17 @@
-"""Checks that every page of a collection exists, and that every stored page is accounted for (kv/page_table.py)."""
+"""Checks that every page of a collection exists, and that every stored page is accounted for
+(kv/execution/page_table.py).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
 from vaultdb.btree.links import NAME_BYTES, unpack_page
-from vaultdb.kv import rows
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.store import Store, root_of
-from vaultdb.kv.turns import HASH_BYTES
+from vaultdb.kv.waiting.turns import HASH_BYTES
 
 _ALL = 1 << 40
 

@@ -23,7 +23,7 @@ from tests.api.links import ScriptedLink, ScriptedNode, as_test
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.config import StorageSettings
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 from vaultdb.storage.reads import scans
 from vaultdb.testing.backends import InMemoryStorage

@@ -17,7 +17,7 @@ from vaultdb.api.http.protocol import responses
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.errors import Unauthorized
 from vaultdb.kv import commands
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 
 
 def test_admin_requests_keep_their_operations_and_arguments() -> None:

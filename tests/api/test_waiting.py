@@ -30,7 +30,7 @@ from vaultdb.api.model.token_requests import RoleSpec
 from vaultdb.api.resp.txn import attempt
 from vaultdb.errors import BrokenInvariant, Busy, Unauthorized, Unavailable, Unknown
 from vaultdb.kv import commands
-from vaultdb.kv.turns import hash_held_keys
+from vaultdb.kv.waiting.turns import hash_held_keys
 
 stalls = test_progress.stalls
 

@@ -10,7 +10,7 @@ import pytest
 from vaultdb.files import sources
 from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
-from vaultdb.kv.pages import Summary
+from vaultdb.kv.encoding.pages import Summary
 
 SUMMARY = Summary("list", 3, 27).packed(1).decode()
 

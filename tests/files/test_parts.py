@@ -17,7 +17,7 @@ from vaultdb.files import importer, sources
 from vaultdb.files.layout import ImportOptions
 from vaultdb.files.part_writer import MixedSink
 from vaultdb.files.records import PartRecord
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 
 
 def part(number=0, more=False, kind="list", **fields):

@@ -20,7 +20,7 @@ from vaultdb.files import redis_import
 from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest, address_of
 from vaultdb.files.redis_collections import CollectionSource
 from vaultdb.files.redis_import import CopyProgress, ImportTarget
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 
 
 class Source:

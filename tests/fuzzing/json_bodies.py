@@ -14,8 +14,8 @@ from vaultdb.api.http.operations.writes import parse_pairs
 from vaultdb.api.http.protocol import json_body
 from vaultdb.api.model.token_requests import RoleSpec, TokenSpec, parse
 from vaultdb.errors import Rejected
-from vaultdb.kv import hashes
 from vaultdb.kv.commands import Txn
+from vaultdb.kv.encoding import hashes
 from vaultdb.kv.validation import is_valid_command
 from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack

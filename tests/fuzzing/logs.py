@@ -13,7 +13,7 @@ from vaultdb.consensus.log.format import SegmentHeader
 from vaultdb.consensus.log.segment_reader import SegmentFile, SegmentState
 from vaultdb.consensus.requests.log_time import stamp_of
 from vaultdb.errors import BadRequest, CorruptData, WrongRelease
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.limits import FINGERPRINT_BYTES
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import HardState
@@ -99,7 +99,7 @@ _ANSWER = rows.pack_answer(b"f" * FINGERPRINT_BYTES, [0, 5, 1, [True, None, b"v"
 
 @target([_ANSWER], (b"l\x00\x00\x00\x01", b"n", b"t", b"b\x00\x00\x00\x01a", b"u\x00\x00\x00\x01a"))
 def stored_answer(row: bytes) -> None:
-    """kv/rows.py: an answer that is read is the same when it is written again; all else is CorruptData."""
+    """kv/encoding/rows.py: an answer that is read is the same when it is written again; all else is CorruptData."""
     with contextlib.suppress(CorruptData):
         fingerprint, _, result = rows.parse_answer(row, has_deadline=False)
         assert rows.pack_answer(fingerprint, result) == row

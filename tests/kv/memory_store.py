@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import TypeVar
 
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
 from vaultdb.kv.store import NO_ROWS
 from vaultdb.versions import FIRST, Versions

@@ -14,7 +14,8 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv import commands as c
-from vaultdb.kv import deduplication, rows
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution import deduplication
 
 DONE, REFUSED, FAILED = 0, 1, 2
 

@@ -9,7 +9,7 @@ import pytest
 from tests.kv.node import Node
 from vaultdb.api.model.holds import with_hold
 from vaultdb.kv import commands as c
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.versions import NEWEST
 
 READ, LOST = c.compare_revision(b"k", 1), c.compare_revision(b"gone", 1)

@@ -43,7 +43,8 @@ from tests.kv.node import as_decoded
 from vaultdb import limits
 from vaultdb.btree.links import pack_page, unpack_page
 from vaultdb.kv import commands as c
-from vaultdb.kv import deduplication, page_table, pages, sessions
+from vaultdb.kv.encoding import pages
+from vaultdb.kv.execution import deduplication, page_table, sessions
 from vaultdb.kv.machine import FAILED, AppliedPosition, StateMachine
 from vaultdb.kv.store import root_of
 from vaultdb.versions import FIRST, NEWEST

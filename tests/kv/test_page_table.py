@@ -9,8 +9,9 @@ from bench.chaos.page_owners import page_faults
 from tests.kv.node import Node
 from vaultdb.btree.links import NAME_BYTES
 from vaultdb.kv import commands as c
-from vaultdb.kv import page_table, rows
-from vaultdb.kv.pages import ID_BYTES, MARKER
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.pages import ID_BYTES, MARKER
+from vaultdb.kv.execution import page_table
 from vaultdb.versions import COMMANDS_WITH_KEYED_GARBAGE, NEWEST
 
 BEFORE = NEWEST._replace(commands=COMMANDS_WITH_KEYED_GARBAGE - 1)

@@ -9,11 +9,11 @@ import pytest
 from tests.kv.node import Node
 from vaultdb import limits
 from vaultdb.kv import commands as c
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution.pieces import UPLOAD_MS
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, RESERVATION_ENDED, TOO_MUCH_AT_ONCE
-from vaultdb.kv.pieces import UPLOAD_MS
 from vaultdb.kv.store import DONE, FAILED, REFUSED
-from vaultdb.kv.turns import hash_keys
+from vaultdb.kv.waiting.turns import hash_keys
 from vaultdb.kv.write_set import write_set
 from vaultdb.versions import COMMANDS_WITH_PIECES, NEWEST
 from vaultdb.wire.codec import pack

@@ -11,7 +11,7 @@ from tests.kv.memory_store import MemoryStore
 from tests.kv.node import Node
 from vaultdb.kv import commands
 from vaultdb.kv.machine import REFUSED, Versioned
-from vaultdb.kv.state import READ_KEYS
+from vaultdb.kv.state.overlay import READ_KEYS
 
 KEYS = [b"%d" % number for number in range(5 * READ_KEYS)]
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from tests.kv.node import FINGERPRINT, Node, by_session
 from vaultdb import limits
 from vaultdb.kv import commands, machine
+from vaultdb.kv.execution.put_runs import PutRun, group_put_runs
 from vaultdb.kv.machine import DONE, FAILED, REFUSED
-from vaultdb.kv.put_runs import PutRun, group_put_runs
 
 PUT = [commands.PUT, [b"k", b"v"]]
 WHOLE = [7, PUT, by_session(b"S", 5)]

@@ -7,7 +7,8 @@ import pytest
 from tests.kv.memory_store import MemoryStore
 from tests.kv.node import as_decoded
 from vaultdb import limits
-from vaultdb.kv import commands, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import StateMachine
 
 

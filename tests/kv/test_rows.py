@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vaultdb.errors import CorruptData
-from vaultdb.kv import rows
-from vaultdb.kv.rows import LeaseRow, SessionRow
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.rows import LeaseRow, SessionRow
 
 F = b"0123456789abcdef"
 

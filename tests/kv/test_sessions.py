@@ -6,7 +6,8 @@ import pytest
 
 from tests.kv.node import Node, as_decoded, by_session
 from vaultdb import limits
-from vaultdb.kv import commands, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import DONE
 
 TTL_MS = 80_000

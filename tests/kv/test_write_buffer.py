@@ -7,7 +7,7 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaultdb.kv.write_buffer import WriteBuffer
+from vaultdb.kv.state.write_buffer import WriteBuffer
 
 KEYS = st.binary(max_size=2)
 STEPS = st.lists(
@@ -16,7 +16,7 @@ STEPS = st.lists(
 )
 
 
-@patch("vaultdb.kv.write_buffer._READ_AHEAD_MAX", 3)
+@patch("vaultdb.kv.state.write_buffer._READ_AHEAD_MAX", 3)
 @given(st.dictionaries(KEYS, st.integers(10, 19)), STEPS)
 def test_ranges_merge_stored_and_buffered_keys(
     stored: dict[bytes, int], steps: list[tuple[dict[bytes, int | None], bytes, bytes, int]]
@@ -76,7 +76,7 @@ def test_keys_between_two_scanned_ranges_are_found() -> None:
         return [pair for pair in stored if start <= pair[0] and (not end or pair[0] < end)][:limit]
 
     unwritten: WriteBuffer[int] = WriteBuffer()
-    with patch("vaultdb.kv.write_buffer._READ_AHEAD_MAX", 3):
+    with patch("vaultdb.kv.state.write_buffer._READ_AHEAD_MAX", 3):
         for low in (10, 50, 20, 15):
             unwritten.changes.update({b"%02d" % number: None for number in range(low, low + 10)})
             start, behind = b"%02d" % low, 30 if low == 15 else low + 10

@@ -55,9 +55,9 @@ from vaultdb.errors import (
     WrongIdentity,
 )
 from vaultdb.health.node_status import parse_status
+from vaultdb.kv.encoding.retention import PrefixRule
+from vaultdb.kv.encoding.rows import formats
 from vaultdb.kv.machine import AppliedPosition
-from vaultdb.kv.retention import PrefixRule
-from vaultdb.kv.rows import formats
 from vaultdb.maintenance import backup, progress, recover, restore, verify
 from vaultdb.maintenance.progress import size_text
 from vaultdb.raft.membership import Membership

@@ -28,7 +28,7 @@ from vaultdb.client._core.transactions.transact import TransactCall
 from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.expressions import compare_of
 from vaultdb.client.mirrors import MirrorState
-from vaultdb.kv.transactions import PendingTransaction
+from vaultdb.kv.execution.transactions import PendingTransaction
 from vaultdb.storage.db.event_history import EventHistory
 from vaultdb.storage.db.purge import PurgeRequest
 from vaultdb.storage.history.change_search import ChangeSearch

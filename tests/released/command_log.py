@@ -20,11 +20,11 @@ from tests.released.documents import Document, text_of
 from tests.released.releases import HERE
 from vaultdb import limits
 from vaultdb.kv import commands as c
-from vaultdb.kv import page_table
-from vaultdb.kv.pages import Summary
-from vaultdb.kv.pieces import UPLOAD_MS
+from vaultdb.kv.encoding.pages import Summary
+from vaultdb.kv.execution import page_table
+from vaultdb.kv.execution.pieces import UPLOAD_MS
 from vaultdb.kv.store import FAILED, STRING_MARK
-from vaultdb.kv.turns import hash_held_keys, hash_keys
+from vaultdb.kv.waiting.turns import hash_held_keys, hash_keys
 from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack
 

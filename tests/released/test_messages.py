@@ -6,7 +6,7 @@ from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.pubsub.events import parse_record, record_message
 from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.peers import format as peer_format
-from vaultdb.kv.turns import hash_held_keys
+from vaultdb.kv.waiting.turns import hash_held_keys
 from vaultdb.limits import LISTENERS_KEY
 from vaultdb.raft.messages import Heartbeat, LongLeaseHeartbeat
 

@@ -17,8 +17,8 @@ from tests.storage.integrity.test_digest import digest_of
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
+from vaultdb.kv.encoding.retention import PrefixRule, encode_rules
 from vaultdb.kv.machine import StateMachine
-from vaultdb.kv.retention import PrefixRule, encode_rules
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.storage import process as process_module
 from vaultdb.storage.apply.applier import Applier

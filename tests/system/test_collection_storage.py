@@ -21,7 +21,7 @@ from vaultdb import Client
 from vaultdb.client import TEXT, Key
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BadRequest, Conflict
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.maintenance.archive import reader, replay
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.storage.db.engine import Engine

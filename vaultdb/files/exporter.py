@@ -20,7 +20,7 @@ from vaultdb.errors import shown
 from vaultdb.files import directory, disk_space, jsonlines
 from vaultdb.files.csv_writer import CsvWriter
 from vaultdb.files.records import ExportedPart, UnreadableFile
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 from vaultdb.runtime import disks
 
 Rows = Iterable[tuple[str, bytes]]

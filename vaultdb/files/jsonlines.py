@@ -28,7 +28,7 @@ from vaultdb.files.records import (
     make_record,
     row_key,
 )
-from vaultdb.kv.parts import MARK_FIELD, TYPE_FIELD
+from vaultdb.kv.encoding.parts import MARK_FIELD, TYPE_FIELD
 
 BASE64 = "value_base64"
 """The name of the JSON field or CSV column that holds binary values."""

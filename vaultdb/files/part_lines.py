@@ -1,4 +1,4 @@
-"""Checks the lines of an export that hold the parts of keys (kv/parts.py)."""
+"""Checks the lines of an export that hold the parts of keys (kv/encoding/parts.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from vaultdb.errors import shown
 from vaultdb.files.records import ImportRecord, PartRecord, RecordError
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 
 
 class PartSequence:

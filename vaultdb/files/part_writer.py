@@ -1,4 +1,4 @@
-"""Writes the parts of keys (kv/parts.py) to a cluster's Redis port, exactly once."""
+"""Writes the parts of keys (kv/encoding/parts.py) to a cluster's Redis port, exactly once."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vaultdb.errors import VaultError, shown
 from vaultdb.files.records import ImportRecord, PartRecord, UnreadableFile
 from vaultdb.files.redis_client import RedisRequest
 from vaultdb.files.store import TransferStore
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 
 _BATCH_KEYS_MAX = 100
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Rejected, shown
-from vaultdb.kv.parts import marked_string
+from vaultdb.kv.encoding.parts import marked_string
 
 Location = int | str
 """Where a record was read from: a line number, or the path of a file in a directory."""
@@ -23,7 +23,7 @@ class ImportRecord(NamedTuple):
 
 
 class PartRecord(ImportRecord):
-    """A record whose value is one part of its key (kv/parts.py)."""
+    """A record whose value is one part of its key (kv/encoding/parts.py)."""
 
     more = False
 
@@ -41,7 +41,7 @@ class ExportedPart(bytes):
 
     @classmethod
     def of_string(cls, value: bytes) -> ExportedPart:
-        """Return the part of a marked string (kv/hashes.py)."""
+        """Return the part of a marked string (kv/encoding/hashes.py)."""
         return cls.of(json.loads(marked_string(value).packed()))
 
 

@@ -1,4 +1,4 @@
-"""Reads a collection from a Redis server, a page at a time, as the rows of kv/parts.py."""
+"""Reads a collection from a Redis server, a page at a time, as the rows of kv/encoding/parts.py."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import hiredis
 
 from vaultdb import limits
 from vaultdb.files.redis_client import RedisClient
-from vaultdb.kv import parts
+from vaultdb.kv.encoding import parts
 from vaultdb.runtime.clock import wall_ms
 
 KINDS = (b"list", b"set", b"zset", b"hash", b"stream")

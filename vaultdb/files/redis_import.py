@@ -19,7 +19,7 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.files import part_writer
 from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest
 from vaultdb.files.redis_collections import KINDS, CollectionSource, as_dict
-from vaultdb.kv import hashes, parts
+from vaultdb.kv.encoding import hashes, parts
 from vaultdb.net.tls import Trust
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 

@@ -17,7 +17,7 @@ from vaultdb.client._failover import Address, Failover, best_error
 from vaultdb.client.node_http import Headers, NodeHttpClient, Response
 from vaultdb.errors import BadRequest, Unavailable, Unknown, VaultError
 from vaultdb.files.records import ExportedPart, ImportRecord
-from vaultdb.kv.parts import TYPE_FIELD
+from vaultdb.kv.encoding.parts import TYPE_FIELD
 from vaultdb.net.tls import Trust
 
 _REVISION = "vaultdb-revision"

@@ -29,7 +29,7 @@ StoredValue = list[Any]
 
 If this is the key's current value and it expires, its deadline and lease id follow. In a reply to DIFFERENCES, the
 older of the two values instead has True as a third element if it had a deadline or lease. A marked string
-(kv/hashes.py) always has five elements, like a Versioned.
+(kv/encoding/hashes.py) always has five elements, like a Versioned.
 """
 KeyState = StoredValue | int | None
 """The state of a key at some revision.

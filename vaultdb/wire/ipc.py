@@ -7,9 +7,9 @@ time on the machine's monotonic clock. The unions at the end list the messages t
 Packed payloads inside these messages
     PROPOSAL  = [[request, command], ...]
         Written by the api, and decoded by storage. A pair may have a deduplication key as its third element
-        (kv/deduplication.py). A string in the list is the name of the token that the following requests came with.
-        Programs that know only version 3 of the commands ignore it. True and false enclose the commands of one client
-        request, which share a budget (kv/budget.py).
+        (kv/execution/deduplication.py). A string in the list is the name of the token that the following requests came
+        with. Programs that know only version 3 of the commands ignore it. True and false enclose the commands of one
+        client request, which share a budget (kv/execution/budget.py).
     ENTRY     = [stamp_ms, [[origin, instance_id, batch, PROPOSAL], ...]], optionally followed by behind_ms
         Written by the leader's consensus. origin: the id of the node whose api proposed. stamp_ms: the log time
         (consensus/requests/log_time.py). behind_ms: how far that is behind the leader's wall clock, if the offset has
@@ -215,7 +215,8 @@ class Results(Message, tag=14):
     instance_id: int
     rows: list[Any]
     """Each is a `Result` (kv/store.py). Its outcome is DONE, REFUSED for a malformed command, or FAILED. A request
-    number of -n announces the turn of the ticket n, and one of 0 brings news about holds and waiters (kv/turns.py).
+    number of -n announces the turn of the ticket n, and one of 0 brings news about holds and waiters
+    (kv/waiting/turns.py).
     """
     arrived_ns: int = 0
     """The earliest time at which the entries may have reached storage, or 0 if that is unknown."""

@@ -22,7 +22,7 @@ from bench.checkers.history import UNMODELLED_PREFIX
 from bench.checkers.queues import QueueContents, QueueHistory, QueueOp
 from bench.checkers.violations import ConsistencyViolation
 from vaultdb.errors import Unavailable, Unknown, VaultError
-from vaultdb.kv.parts import ELEMENTS, Part
+from vaultdb.kv.encoding.parts import ELEMENTS, Part
 from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
 
 LIST, TAKEN, STREAM, SORTED_SET, SCRATCH, IMPORTED = (

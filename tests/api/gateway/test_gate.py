@@ -13,7 +13,7 @@ from vaultdb import limits
 from vaultdb.api.gateway import gate
 from vaultdb.api.model.holds import with_hold
 from vaultdb.kv import commands
-from vaultdb.kv.turns import CLIENT_INSTANCE, hash_held_keys
+from vaultdb.kv.waiting.turns import CLIENT_INSTANCE, hash_held_keys
 
 API = 7
 

@@ -16,7 +16,7 @@ from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import WatchSpec
 from vaultdb.api.resp.native.watches import RespWatchEncoder
-from vaultdb.kv.pages import MARKER
+from vaultdb.kv.encoding.pages import MARKER
 from vaultdb.kv.store import split_changes
 from vaultdb.storage.db import event_history
 from vaultdb.wire import ipc

@@ -13,7 +13,7 @@ from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import IdempotencyMismatch, InsufficientStorage, Unavailable, Unknown
 from vaultdb.kv import commands as c
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE
 from vaultdb.versions import NEWEST
 from vaultdb.wire import ipc

@@ -27,7 +27,7 @@ from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.errors import BadRequest, Compacted, Unauthorized
-from vaultdb.kv.rows import TimeRow, time_from
+from vaultdb.kv.encoding.rows import TimeRow, time_from
 from vaultdb.wire import ipc
 
 
@@ -36,7 +36,7 @@ class HistoryFrontend(RangeFrontend):
         return self.call(self.storage.write, *revisions)
 
     def switch_times(self, behind_ms: int) -> None:
-        """Record times of day from the next revision on, as kv/recorded_time.py does."""
+        """Record times of day from the next revision on, as kv/state/recorded_time.py does."""
         state = self.storage.state
         self.call(state.set_row, time_from(state.revision + 1), TimeRow(behind_ms, 0).packed())
 

@@ -15,7 +15,7 @@ from vaultdb.api.resp.replies import LimitExceeded
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.btree.tree import Tree
-from vaultdb.kv import hashes
+from vaultdb.kv.encoding import hashes
 from vaultdb.versions import NEWEST
 
 run = test_execution.run

@@ -7,7 +7,7 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaultdb.kv.hashes import decode_hash, encode_hash
+from vaultdb.kv.encoding.hashes import decode_hash, encode_hash
 
 
 @given(fields=st.dictionaries(st.binary(max_size=6), st.binary(max_size=6), min_size=1))

@@ -23,7 +23,9 @@ from vaultdb.api.resp.txn import pages, staging
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.errors import AnswerTooLarge, Unavailable, Unknown
-from vaultdb.kv import commands, page_table, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution import page_table
 from vaultdb.versions import NEWEST
 
 ITEMS = [b"item %05d" % number for number in range(1_000)]

@@ -16,7 +16,7 @@ from tests.api.resp.wire import encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.txn import pages
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.store import AppliedPosition
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.wire import ipc

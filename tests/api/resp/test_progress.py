@@ -26,7 +26,8 @@ from vaultdb.api.resp.txn.batches import MergeLimit
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.txn.jobs import ScriptJob
 from vaultdb.errors import Unavailable
-from vaultdb.kv import commands, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.versions import NEWEST
 
 run, jobs = test_execution.run, test_execution.jobs
@@ -219,7 +220,7 @@ def test_a_delayed_move_costs_no_other_waiter_its_place(monkeypatch: pytest.Monk
 @pytest.mark.sources
 @pytest.mark.parametrize("places", [10, 200], ids=["most have no place", "all have a place"])
 def test_a_large_push_does_not_make_all_waiters_compete(monkeypatch: pytest.MonkeyPatch, places: int) -> None:
-    monkeypatch.setattr("vaultdb.kv.waiters.WAITERS_MAX", places)
+    monkeypatch.setattr("vaultdb.kv.waiting.waiters.WAITERS_MAX", places)
     monkeypatch.setattr(blocking, "_LOST_TURN_S", 0)
     execute, running, peaks = TxnCoordinator.execute_with_ticket, [], [0]
     on_registered, answered = tickets.Ticket._on_registered, set()

@@ -17,7 +17,7 @@ from vaultdb import limits
 from vaultdb.config import Config
 from vaultdb.errors import CorruptData
 from vaultdb.kv import commands
-from vaultdb.kv.retention import PrefixRule, encode_rules
+from vaultdb.kv.encoding.retention import PrefixRule, encode_rules
 from vaultdb.maintenance.archive import check, replay
 from vaultdb.storage.db.layout import COMPLETE_KEY, retained_key
 from vaultdb.storage.history.key_history import KeyHistory

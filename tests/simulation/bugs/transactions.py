@@ -11,7 +11,7 @@ from vaultdb.api.resp.blocking import Waiter
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.txn.permits import Permit
 from vaultdb.api.resp.txn.tickets import Ticket
-from vaultdb.kv.expiry import Expirer
+from vaultdb.kv.execution.expiry import Expirer
 
 transaction_bug = partial(bug, seeds=200, first=TRANSACTION_SEEDS)
 

@@ -14,7 +14,8 @@ from tests.simulation.transactions.node import Proposal
 from tests.simulation.world import World, in_seconds
 from vaultdb import limits
 from vaultdb.api.resp.txn.pages import PageLoader, open_collection
-from vaultdb.kv import commands, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import StateMachine
 from vaultdb.kv.store import VALUE_FIELD, binding_of, root_of
 from vaultdb.versions import NEWEST

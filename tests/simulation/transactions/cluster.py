@@ -25,8 +25,9 @@ from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.gateway import pieces
 from vaultdb.api.resp.txn import pages
 from vaultdb.api.resp.txn.permits import PERMITS_MAX
-from vaultdb.kv import commands, rows
-from vaultdb.kv.pieces import UPLOAD_MS
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution.pieces import UPLOAD_MS
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.wire.codec import pack

@@ -16,7 +16,7 @@ from tests.storage.history.test_search import HistoryHarness, switch_times
 from tests.storage.integrity.test_digest import digest_of
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import INDEXED_KEY, KEYSPACE_END, REVISION_INDEX
 from vaultdb.storage.history import change_search

@@ -12,7 +12,7 @@ import pytest
 from tests.storage.history.test_retention import KEYS, Node
 from tests.storage.history.test_search import HistoryHarness
 from vaultdb import limits
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.storage.db.layout import KEYSPACE_END, RETAINED
 from vaultdb.wire import ipc
 

@@ -13,7 +13,7 @@ from tests.storage.history.test_retention import KEYS, Node
 from tests.storage.history.test_search import HistoryHarness, switch_times
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.storage.db.layout import retained_key
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack

@@ -13,10 +13,10 @@ from tests.storage.db.test_event_history import settings
 from tests.storage.integrity.test_digest import digest_of
 from vaultdb import limits
 from vaultdb.errors import IoFailed
-from vaultdb.kv import retention
 from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.encoding import retention
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
-from vaultdb.kv.retention import PrefixRule
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.background import POLL_NS
 from vaultdb.storage.db.engine import Engine

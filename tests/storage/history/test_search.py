@@ -12,8 +12,8 @@ from msgspec.structs import astuple
 
 from tests.storage.db.test_event_history import settings
 from vaultdb import limits
-from vaultdb.kv import rows
 from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.storage.db import event_history
 from vaultdb.storage.db.engine import Engine
@@ -270,7 +270,7 @@ def test_internal_keys_are_never_returned(harness: HistoryHarness) -> None:
 
 
 def switch_times(harness: HistoryHarness, behind_ms: int, least_ms: int) -> None:
-    """Record a new clock offset from the next revision on, as kv/recorded_time.py does."""
+    """Record a new clock offset from the next revision on, as kv/state/recorded_time.py does."""
     index, revision, clock_ms = harness.engine.position()
     row = {rows.time_from(revision + 1): rows.TimeRow(behind_ms, least_ms).packed()}
     harness.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)

@@ -13,7 +13,8 @@ from tests.kv.test_pieces import in_pieces
 from tests.storage.databases import SMALL, entry
 from vaultdb import limits, versions
 from vaultdb.errors import CorruptData
-from vaultdb.kv import commands, rows
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.storage.snapshots.replay import Replay, Until
 from vaultdb.wire.codec import pack, unpack
 

@@ -41,7 +41,7 @@ from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.config import LogLevel
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
 from vaultdb.kv.commands import KIND_FIELD, Command
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.wire import ipc
 
 T = TypeVar("T")

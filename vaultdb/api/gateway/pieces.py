@@ -1,4 +1,6 @@
-"""Replicates a large transaction in pieces (kv/pieces.py). One is sent at a time, so other writes pass between them."""
+"""Replicates a large transaction in pieces (kv/execution/pieces.py). One is sent at a time, so other writes pass
+between them.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes, Recheck, WriteOutcome
 from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv import commands
-from vaultdb.kv.turns import hash_keys
+from vaultdb.kv.waiting.turns import hash_keys
 from vaultdb.wire.codec import array_header, packer
 
 PIECE_BYTES = 512 * limits.KIB

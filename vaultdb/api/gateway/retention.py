@@ -12,8 +12,9 @@ from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key, write
 from vaultdb.api.model.results import Fields
 from vaultdb.errors import ChangeRefused, NotFound, TooMany, shown
-from vaultdb.kv import commands, retention
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import retention
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS, COMMANDS_WITH_RETENTION
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.errors import shown
 from vaultdb.kv.commands import PUT, STORE, TURN, Command, Txn
-from vaultdb.kv.hashes import resembles_hash
+from vaultdb.kv.encoding.hashes import resembles_hash
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 LARGE_BYTES = 64 * limits.KIB

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 
 if TYPE_CHECKING:  # The script process imports this module, and has no use for pydantic.
     from vaultdb.api.model import admin_replies

@@ -9,7 +9,7 @@ from typing import cast
 from vaultdb import limits
 from vaultdb.errors import BadRequest
 from vaultdb.kv import commands, effects
-from vaultdb.kv.turns import CLIENT_INSTANCE, hash_held_keys
+from vaultdb.kv.waiting.turns import CLIENT_INSTANCE, hash_held_keys
 
 _HASH_BYTES = 8
 

@@ -130,7 +130,7 @@ class RangeReader(Protocol):
 
 
 class PageReader(Protocol):
-    """Reads the pages of the collections (kv/pages.py) under some keys. Its coroutines raise Rejected."""
+    """Reads the pages of the collections (kv/encoding/pages.py) under some keys. Its coroutines raise Rejected."""
 
     @property
     def has_view(self) -> bool: ...

@@ -37,7 +37,7 @@ class WriteResult(NamedTuple):
 
     @property
     def is_in_line(self) -> bool:
-        """For a transaction with a ticket, whether that ticket is in the waiting line (kv/turns.py)."""
+        """For a transaction with a ticket, whether that ticket is in the waiting line (kv/waiting/turns.py)."""
         return TxnBody(*self.body).is_in_line
 
 

@@ -54,7 +54,9 @@ class ScanSpec(NamedTuple):
     """Whether the scan ends once it has returned `limit` keys, so that no cursor is kept for the rest of the range."""
     expand: Expander | None = None
     marked: set[bytes] | None = None
-    """A scan of an earlier revision adds the keys of the marked strings (kv/hashes.py) that it reads to this set."""
+    """A scan of an earlier revision adds the keys of the marked strings (kv/encoding/hashes.py) that it reads to this
+    set.
+    """
 
 
 class ScanState(NamedTuple):

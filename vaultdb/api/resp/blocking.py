@@ -4,8 +4,8 @@ A waiter tries its command as an ordinary transaction. If the handler finds noth
 tries again when one of its keys changes. One task per node follows the history of changes, so a write through any node
 wakes it, and a change of leader goes unnoticed. A waiter is registered before its first try, and so misses no change.
 
-A pop that has waited for _REGISTER_S also registers a ticket with the cluster (kv/waiters.py), which then serves it
-before all later pops. Registering every pop at once would cost a busy queue another log entry for each job.
+A pop that has waited for _REGISTER_S also registers a ticket with the cluster (kv/waiting/waiters.py), which then
+serves it before all later pops. Registering every pop at once would cost a busy queue another log entry for each job.
 
 A try that has been proposed cannot be cancelled. A timeout therefore takes effect only once its outcome is known, and
 an unknown outcome is reported, not retried.
@@ -28,9 +28,9 @@ from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
 from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.errors import Busy, Rejected, Unauthorized, Unavailable
-from vaultdb.kv import turns
-from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.encoding.pages import parse_summary
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
+from vaultdb.kv.waiting import turns
 from vaultdb.runtime import loop_slices
 from vaultdb.versions import COMMANDS_WITH_HOLDS
 

@@ -21,9 +21,9 @@ from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.api.resp.txn.execution import run_suspendable, view_loader
 from vaultdb.errors import BadRequest, NotFound, shown
-from vaultdb.kv import parts
-from vaultdb.kv.hashes import RedisHash, decode_hash
-from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.encoding import parts
+from vaultdb.kv.encoding.hashes import RedisHash, decode_hash
+from vaultdb.kv.encoding.pages import parse_summary
 from vaultdb.runtime.clock import wall_ms
 
 _CONSUMERS_MAX = 100

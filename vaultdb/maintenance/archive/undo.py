@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
-from vaultdb.kv.hashes import decode_hash
+from vaultdb.kv.encoding.hashes import decode_hash
 from vaultdb.kv.store import REVISION_FIELD, STRING_MARK, Versioned, root_or_mark
 from vaultdb.maintenance.archive import replay
 from vaultdb.maintenance.archive.reader import Timeline
@@ -54,7 +54,7 @@ class ArchivedKey(NamedTuple):
     is_bound: bool
     """Whether the key had a ttl or a lease."""
     is_marked: bool
-    """Whether the value is a Redis string that would be a hash without its mark (kv/hashes.py)."""
+    """Whether the value is a Redis string that would be a hash without its mark (kv/encoding/hashes.py)."""
 
 
 class ArchivedKeys:

@@ -16,7 +16,7 @@ from typing import Final
 
 from vaultdb import limits
 from vaultdb.kv.commands import ASSEMBLE
-from vaultdb.kv.turns import may_bring_news
+from vaultdb.kv.waiting.turns import may_bring_news
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.apply.entries import is_in_use
 from vaultdb.storage.db.cache import ValueCache

@@ -1,4 +1,4 @@
-"""Keeps a large transaction (kv/pieces.py) from causing timeouts and restarts.
+"""Keeps a large transaction (kv/execution/pieces.py) from causing timeouts and restarts.
 
 Applying one can stall the storage process for seconds. Meanwhile a thread sends the heartbeats, and the clock by which
 requests time out stands still, here and in the api process. It stays so for as long again afterwards, so that the

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from vaultdb import limits
+from vaultdb.kv.encoding.rows import PAGES, PAGES_END
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
-from vaultdb.kv.rows import PAGES, PAGES_END
 from vaultdb.kv.store import NO_ROWS, stored_bytes
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.engine import Engine

@@ -22,8 +22,8 @@ import rocksdict
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, CorruptData, Fatal, IoFailed
+from vaultdb.kv.encoding.rows import parse_formats
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
-from vaultdb.kv.rows import parse_formats
 from vaultdb.kv.store import NO_ROWS, PLAIN_FIELDS, REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.checkpoint import sync_directory, write_durably
 from vaultdb.storage.db import statistics, tuning

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vaultdb import limits
+from vaultdb.kv.encoding.pages import data_bytes
 from vaultdb.kv.machine import Changes
-from vaultdb.kv.pages import data_bytes
 from vaultdb.kv.store import PLAIN_FIELDS, VALUE_FIELD
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import DATA, decode

@@ -3,7 +3,7 @@
     ====  ============  ============================  =================================================================
     byte  kind          rest of the key               value
     ====  ============  ============================  =================================================================
-    0x00  meta          "format"                      version, 4 bytes; or the formats in use (kv/rows.py)
+    0x00  meta          "format"                      version, 4 bytes; or the formats in use (kv/encoding/rows.py)
     0x00  meta          "position"                    applied index, revision, clock in ms, 8 bytes each
     0x00  meta          "history"                     oldest stored revision, total size of the history rows, their
                                                       number, 8 bytes each; missing while there is no history. If it has
@@ -26,9 +26,10 @@
     0x01  data          the key                       flags, 1 byte; revision, 7 bytes; with flag 1 a deadline (log
                                                       time, ms), 8 bytes; with flag 2 a lease, 8 bytes; with flag 4
                                                       (command format 7) the size of a collection's root, 4 bytes, and
-                                                      the root (kv/pages.py) or a string's mark (kv/store.py); the value
-    0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases, pages
-    0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
+                                                      the root (kv/encoding/pages.py) or a string's mark (kv/store.py);
+                                                      the value
+    0x02  bookkeeping   see kv/encoding/rows.py       sessions, stored results, idempotency keys, leases, pages
+    0x03  expiry index  see kv/encoding/rows.py       the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
     0x04  history part  a revision, 8 bytes; the      msgpack [event] with some of the changes of a large revision
                         part's number, 2 bytes        (command format 8)
@@ -58,7 +59,7 @@ import hashlib
 import struct
 from typing import Final
 
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.store import PLAIN_FIELDS, Versioned, root_or_mark
 
 FORMAT_VERSION = 2

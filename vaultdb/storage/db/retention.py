@@ -1,4 +1,4 @@
-"""Stores the changes of the keys that retention rules cover (kv/retention.py), indexed by key.
+"""Stores the changes of the keys that retention rules cover (kv/encoding/retention.py), indexed by key.
 
 These changes can outlive the event history. Each is one RocksDB record, written in the same batch as the data. A record
 is therefore never ahead of the state, and a log entry that is applied again after a crash writes the same records.
@@ -13,10 +13,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from vaultdb import limits
-from vaultdb.kv import retention
+from vaultdb.kv.encoding import retention
+from vaultdb.kv.encoding.retention import PrefixRule
+from vaultdb.kv.encoding.rows import parse_formats
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
-from vaultdb.kv.retention import PrefixRule
-from vaultdb.kv.rows import parse_formats
 from vaultdb.kv.store import (
     EVENT_AUTHOR,
     EVENT_BOUND,

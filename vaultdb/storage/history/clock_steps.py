@@ -1,8 +1,8 @@
 """Decides whether a time of day identifies one state, for historical reads and for restores from an archive.
 
-The log records how far log time is behind the leader's wall clock (kv/recorded_time.py). With correct clocks, that
-offset never shrinks, and it grows while the cluster is down. If it shrinks, one of the two clocks was wrong, and it is
-unknown which. A time is then ambiguous if the two clocks select different states, and one of the following holds:
+The log records how far log time is behind the leader's wall clock (kv/state/recorded_time.py). With correct clocks,
+that offset never shrinks, and it grows while the cluster is down. If it shrinks, one of the two clocks was wrong, and
+it is unknown which. A time is then ambiguous if the two clocks select different states, and one of the following holds:
 
 - The writes in question were made at times of day that occurred twice.
 - They were made between a step forward and a step back, in either order, within HORIZON_MS of the requested time.
@@ -18,7 +18,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.storage.db.iterators import DatabaseView
 
 HORIZON_MS = 86_400_000

@@ -45,7 +45,7 @@ class RetainedChange(NamedTuple):
     is_bound: bool = False
     """Whether the value was written with a TTL or lease."""
     is_marked: bool = False
-    """Whether the value is a marked string (kv/hashes.py)."""
+    """Whether the value is a marked string (kv/encoding/hashes.py)."""
 
 
 class RestoreGap(NamedTuple):

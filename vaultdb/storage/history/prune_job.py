@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from vaultdb import limits
-from vaultdb.kv.retention import PrefixRule, prefix_ranges
+from vaultdb.kv.encoding.retention import PrefixRule, prefix_ranges
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (

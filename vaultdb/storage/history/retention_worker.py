@@ -20,7 +20,7 @@ from typing import Protocol
 
 from vaultdb import limits
 from vaultdb.errors import IoFailed
-from vaultdb.kv.retention import prefix_ranges
+from vaultdb.kv.encoding.retention import prefix_ranges
 from vaultdb.kv.store import STRING_MARK, root_or_mark
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.storage.background import PAUSE_FACTOR, POLL_NS

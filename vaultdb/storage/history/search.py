@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from vaultdb import limits
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import Versioned
 from vaultdb.kv.store import EVENT_BOUND, REVISION_FIELD, VALUE_FIELD, Author, bound_keys, is_expiry, marked_keys
 from vaultdb.storage.db.event_history import ERASED
@@ -104,8 +104,8 @@ def with_expiry(key: bytes, state: KeyState, read_current: ReadCurrent) -> KeySt
 
 
 class RecordedTimes:
-    """Looks up the wall-clock times at which revisions were written (kv/recorded_time.py). Revisions must be passed in
-    descending order.
+    """Looks up the wall-clock times at which revisions were written (kv/state/recorded_time.py). Revisions must be
+    passed in descending order.
     """
 
     def __init__(self, view: DatabaseView) -> None:

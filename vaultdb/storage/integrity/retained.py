@@ -12,7 +12,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.errors import CorruptData
-from vaultdb.kv.retention import longest_prefix, prefix_ranges
+from vaultdb.kv.encoding.retention import longest_prefix, prefix_ranges
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import RETAINED_VALUE, parse_retained_key, retained_key, retained_range
 from vaultdb.storage.db.retention import UNKNOWN

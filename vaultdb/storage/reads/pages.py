@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vaultdb import limits
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.layout import DATA, decode
 from vaultdb.storage.reads.scans import ScanScheduler

@@ -14,7 +14,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.pages import data_bytes
+from vaultdb.kv.encoding.pages import data_bytes
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.key_count import NAME_BYTES_MAX

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import IoFailed
-from vaultdb.kv import rows as kv_rows
+from vaultdb.kv.encoding import rows as kv_rows
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.runtime import disks
 from vaultdb.storage.db.engine import Engine

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import AppliedPosition, Result, StateMachine, Store
 from vaultdb.runtime.checkpoint import load
 from vaultdb.storage.apply.applier import Applier

@@ -27,7 +27,8 @@ from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.txn.jobs import SCRIPT, JobDone, ScriptJob
 from vaultdb.api.resp.txn.scripts.process_client import ScriptProcess, _RunnerSlot
-from vaultdb.kv import commands, hashes
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import hashes
 
 CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key), n + 1 end"
 """Lua code that follows a chain of keys, each holding the name of the next, and counts them in `n`."""

@@ -16,7 +16,7 @@ from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
-from vaultdb.kv.pages import MARKER
+from vaultdb.kv.encoding.pages import MARKER
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION, author_of
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc

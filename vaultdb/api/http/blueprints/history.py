@@ -33,7 +33,7 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.errors import BadRequest, Compacted
 from vaultdb.files import change_csv
-from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.runtime import loop_slices
 from vaultdb.wire import ipc
 

@@ -19,9 +19,9 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import Row, ScanSpec
 from vaultdb.api.resp.elements import ElementReader
-from vaultdb.kv import parts
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.pages import parse_summary
+from vaultdb.kv.encoding import parts
+from vaultdb.kv.encoding.pages import parse_summary
 from vaultdb.kv.store import VALUE_FIELD
 
 ROWS_MAX = 10

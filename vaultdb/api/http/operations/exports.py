@@ -1,4 +1,4 @@
-"""Adds the parts (kv/parts.py) of collections, marked strings and expiring keys to a streamed scan."""
+"""Adds the parts (kv/encoding/parts.py) of collections, marked strings and expiring keys to a streamed scan."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import PageReader
 from vaultdb.api.model.scans import Row
 from vaultdb.api.resp.elements import ElementReader
-from vaultdb.kv import parts
-from vaultdb.kv.hashes import decode_hash, resembles_hash
+from vaultdb.kv.encoding import parts
+from vaultdb.kv.encoding.hashes import decode_hash, resembles_hash
 from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, root_of, root_or_mark
 from vaultdb.runtime import loop_slices
 

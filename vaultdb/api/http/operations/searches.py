@@ -74,8 +74,8 @@ class Search:
         return encoded
 
     async def matching(self, node: Node, encoded: list[str], revision: int) -> list[str]:
-        """Return the encoded rows that match. A scan of the current state has no marks (kv/hashes.py), so the values
-        that look like hashes are read again. One that has changed since then counts as a hash.
+        """Return the encoded rows that match. A scan of the current state has no marks (kv/encoding/hashes.py), so the
+        values that look like hashes are read again. One that has changed since then counts as a hash.
         """
         keys, level = [key for key, _ in self._json_hashes.values()], ConsistencyLevel("session", min_revision=revision)
         parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX) if keys else []

@@ -20,7 +20,7 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.watches import author_of
 from vaultdb.files import change_csv
-from vaultdb.kv.parts import MARK_FIELD
+from vaultdb.kv.encoding.parts import MARK_FIELD
 from vaultdb.kv.store import VALUE_FIELD, root_or_mark, split_changes
 from vaultdb.wire.history import KeyState
 from vaultdb.wire.ipc import HistoryReply

@@ -1,4 +1,6 @@
-"""Commands for hashes. A hash is a JSON value (kv/hashes.py) until it outgrows a threshold, and a tree from then on."""
+"""Commands for hashes. A hash is a JSON value (kv/encoding/hashes.py) until it outgrows a threshold, and a tree from
+then on.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ from vaultdb.btree.pages import leaf
 from vaultdb.btree.tree import Tree
 from vaultdb.errors import shown
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import Fields, RedisHash
+from vaultdb.kv.encoding.hashes import Fields, RedisHash
 from vaultdb.runtime.logs import logger
 
 _NOT_AN_INTEGER = "ERR hash value is not an integer"

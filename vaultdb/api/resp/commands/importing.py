@@ -1,4 +1,4 @@
-"""VAULT.IMPORT, which builds keys from their parts (kv/parts.py).
+"""VAULT.IMPORT, which builds keys from their parts (kv/encoding/parts.py).
 
 The parts accumulate under a temporary key, and the last one moves the result into place. A key therefore appears
 completely or not at all. A second temporary key says which part of which run must come next.
@@ -25,8 +25,8 @@ from vaultdb.api.resp.txn.attempt import reply_or_error
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.btree.collection import Collection
 from vaultdb.btree.pages import PageSource
-from vaultdb.kv import parts
-from vaultdb.kv.hashes import resembles_hash
+from vaultdb.kv.encoding import parts
+from vaultdb.kv.encoding.hashes import resembles_hash
 
 _ARRAYS_MAX = 750_000
 """The most JSON arrays and objects in a part. No more fit into PACKED_BYTES_MAX if its elements differ."""

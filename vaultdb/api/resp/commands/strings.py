@@ -25,7 +25,7 @@ from vaultdb.api.resp.txn.buffer import (
     string_of,
 )
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import resembles_hash
+from vaultdb.kv.encoding.hashes import resembles_hash
 from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, is_collection
 from vaultdb.runtime.clock import wall_ms
 

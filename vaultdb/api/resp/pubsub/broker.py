@@ -32,7 +32,7 @@ from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, Redi
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, parse_record
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
-from vaultdb.kv.pages import MARKER
+from vaultdb.kv.encoding.pages import MARKER
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
 from vaultdb.runtime import loop_slices
 

@@ -20,7 +20,7 @@ from vaultdb.api.resp.txn.jobs import JobOutcome
 from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.api.resp.txn.permits import SHORT_BYTES, NeedsPermit, Permits, short_ms
 from vaultdb.errors import Unavailable, shown
-from vaultdb.kv.pages import ID_BYTES
+from vaultdb.kv.encoding.pages import ID_BYTES
 from vaultdb.kv.store import root_of
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, thread_cpu_ns

@@ -1,5 +1,5 @@
 """Gives the collections of a transaction their pages, and turns their changes into operations. This module does no
-I/O. kv/pages.py describes the stored form.
+I/O. kv/encoding/pages.py describes the stored form.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from vaultdb.btree.links import NAME_BYTES, unpack_page
 from vaultdb.btree.pages import STEP_PAGES, Page, decode_page, encode_page
 from vaultdb.btree.tree import Tree
 from vaultdb.kv import commands
-from vaultdb.kv.pages import ID_BYTES, STAMP_BYTES
+from vaultdb.kv.encoding.pages import ID_BYTES, STAMP_BYTES
 
 CHANGE_TOO_LARGE = (
     f"ERR the change would rewrite more than the limit of {limits.COLLECTION_CHANGE_BYTES_MAX} bytes of collections;"

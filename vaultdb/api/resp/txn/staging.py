@@ -1,4 +1,7 @@
-"""Replicates the pages of a change that is too large for one command, ahead of its commit (kv/page_table.py)."""
+"""Replicates the pages of a change that is too large for one command, ahead of its commit.
+
+kv/execution/page_table.py stores them.
+"""
 
 from __future__ import annotations
 

@@ -15,10 +15,11 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from vaultdb import limits
-from vaultdb.kv import rows
-from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.commands import INTEGER_MAX
-from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution.budget import EntryBudget
+from vaultdb.kv.execution.put_runs import BY_SESSION, PutRun
+from vaultdb.kv.execution.sessions import SessionTable
 from vaultdb.kv.failures import (
     IDEMPOTENCY_MISMATCH,
     MESSAGES,
@@ -28,9 +29,8 @@ from vaultdb.kv.failures import (
     TOO_MUCH_AT_ONCE,
     CommandFailed,
 )
-from vaultdb.kv.put_runs import BY_SESSION, PutRun
-from vaultdb.kv.sessions import SessionTable
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.state.deadlines import DeadlineEntry, DeadlineIndex
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import FAILED, FullResult
 
 BY_KEY = 0

@@ -14,20 +14,22 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
     0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
-    0x02 "n" prefix                        the last number of a tape (kv/tapes.py)
-    0x02 "o" key                           the id of the key's collection, and when to check it (kv/page_table.py)
-    0x02 "p" collection name               a page (kv/pages.py)
-    0x02 "q"                               for each ticket in the waiting line (kv/turns.py): instance id, number,
-                                           deadline, length of its turn in ms (4), size (4) and hashes of its keys
+    0x02 "n" prefix                        the last number of a tape (kv/execution/tapes.py)
+    0x02 "o" key                           the id of the key's collection, and when to check it
+                                           (kv/execution/page_table.py)
+    0x02 "p" collection name               a page (kv/encoding/pages.py)
+    0x02 "q"                               for each ticket in the waiting line (kv/waiting/turns.py): instance id,
+                                           number, deadline, length of its turn in ms (4), size (4) and hashes of its
+                                           keys
     0x02 "r" collection stamp              deadline, number of pages: the reservation of a staged change. Since
                                            version 8, the hash of its key (4 bytes) follows
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
-                                           recorded time, for the revisions from this one on (kv/recorded_time.py)
+                                           recorded time, for the revisions from this one on (kv/state/recorded_time.py)
     0x02 "u" upload                        deadline, number of pieces, the value of "cj" at its last command
-    0x02 "v" upload number                 a piece of a large transaction (kv/pieces.py)
+    0x02 "v" upload number                 a piece of a large transaction (kv/execution/pieces.py)
     0x02 "w"                               the same for the next revision
-    0x02 "x" instance number               a blocked pop, in msgpack: the fields of `Waiter` (kv/waiters.py)
+    0x02 "x" instance number               a blocked pop, in msgpack: the fields of `Waiter` (kv/waiting/waiters.py)
     0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
                                            (data), "k", "l", "o", "r", "s" or "u", may be due at the deadline
     0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vaultdb.kv import rows
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.state.overlay import ReplicatedState
 
 _LIFETIMES = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
 _KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.KEYED_GARBAGE, rows.UPLOADS)

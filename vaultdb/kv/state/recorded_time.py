@@ -8,8 +8,8 @@ new leader's clock is behind, it stands still until that clock has caught up.
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.kv import rows
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.state.overlay import ReplicatedState
 
 
 def record_clock_offset(state: ReplicatedState, behind_ms: int) -> None:

@@ -13,11 +13,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from vaultdb.kv import rows
-from vaultdb.kv.deadlines import DeadlineIndex
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.failures import RESERVATION_ENDED, TOO_MUCH_AT_ONCE, CommandFailed
-from vaultdb.kv.state import READ_KEYS, ReplicatedState
-from vaultdb.kv.turns import hash_keys
+from vaultdb.kv.state.deadlines import DeadlineIndex
+from vaultdb.kv.state.overlay import READ_KEYS, ReplicatedState
+from vaultdb.kv.waiting.turns import hash_keys
 
 UPLOAD_MS: Final = 60_000
 """The time that may pass between two commands of an upload. It is part of the command format."""

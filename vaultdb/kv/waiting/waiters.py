@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from vaultdb.kv import rows
 from vaultdb.kv.commands import WaitOperand, end_of_prefix
-from vaultdb.kv.pages import parse_summary
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.pages import parse_summary
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import VALUE_FIELD
 
 WAITERS_MAX = 1_024

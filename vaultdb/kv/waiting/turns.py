@@ -33,7 +33,6 @@ from struct import Struct
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from vaultdb.kv import rows
 from vaultdb.kv.commands import (
     EQUAL,
     HOLD,
@@ -46,9 +45,10 @@ from vaultdb.kv.commands import (
     TurnOperand,
     WaitOperand,
 )
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import DONE, FullResult, Result, TxnBody
-from vaultdb.kv.waiters import WAITERS_MAX, TicketId, WaiterTable
+from vaultdb.kv.waiting.waiters import WAITERS_MAX, TicketId, WaiterTable
 
 HASH_BYTES = 4
 HELD_HASH_BYTES = 8

@@ -9,8 +9,6 @@ from typing import Any
 
 from vaultdb import decimals, limits
 from vaultdb.errors import shown
-from vaultdb.kv import tapes
-from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.commands import (
     APPEND,
     DELETE,
@@ -40,11 +38,13 @@ from vaultdb.kv.commands import (
     PagesOp,
     entry_key,
 )
+from vaultdb.kv.encoding.pages import ID_BYTES, MARKER, has_pages
+from vaultdb.kv.execution import tapes
+from vaultdb.kv.execution.budget import EntryBudget
+from vaultdb.kv.execution.leases import LeaseTable
+from vaultdb.kv.execution.page_table import PageTable
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
-from vaultdb.kv.leases import LeaseTable
-from vaultdb.kv.page_table import PageTable
-from vaultdb.kv.pages import ID_BYTES, MARKER, has_pages
-from vaultdb.kv.state import READ_KEYS, ReplicatedState
+from vaultdb.kv.state.overlay import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import (
     BOUND_FIELDS,
     REVISION_FIELD,

@@ -9,18 +9,19 @@ repeated. A holder's commit that succeeds moves the rows back.
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.kv import commands, rows
-from vaultdb.kv.budget import EntryBudget
-from vaultdb.kv.deadlines import DeadlineIndex
-from vaultdb.kv.deduplication import Deduplicator
-from vaultdb.kv.leases import LeaseTable
-from vaultdb.kv.page_table import PageTable
-from vaultdb.kv.pieces import PieceTable
-from vaultdb.kv.sessions import SessionTable
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution.budget import EntryBudget
+from vaultdb.kv.execution.deduplication import Deduplicator
+from vaultdb.kv.execution.leases import LeaseTable
+from vaultdb.kv.execution.page_table import PageTable
+from vaultdb.kv.execution.pieces import PieceTable
+from vaultdb.kv.execution.sessions import SessionTable
+from vaultdb.kv.state.deadlines import DeadlineIndex
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, binding_of, stored_bytes
-from vaultdb.kv.turns import DURATION_MS_MAX, hash_held_keys, split_held_hashes
 from vaultdb.kv.validation import RawArray
+from vaultdb.kv.waiting.turns import DURATION_MS_MAX, hash_held_keys, split_held_hashes
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_SMALL_EXPIRIES
 
 

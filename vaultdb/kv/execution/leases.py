@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import BrokenInvariant
-from vaultdb.kv import rows
-from vaultdb.kv.deadlines import DeadlineIndex
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.rows import LeaseRow
 from vaultdb.kv.failures import LEASE_EXISTS, LEASE_FULL, LEASE_NOT_FOUND, TOO_MANY, CommandFailed
-from vaultdb.kv.rows import LeaseRow
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.state.deadlines import DeadlineIndex
+from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import UNBOUND, Binding, Versioned, binding_of, stored_bytes
 
 

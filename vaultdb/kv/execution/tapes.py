@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from vaultdb import limits
-from vaultdb.kv import rows
 from vaultdb.kv.commands import entry_key
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.state.overlay import ReplicatedState
 
 _KEYS_PER_SEEK = 16
 """The number of keys read in each step of the search for the highest numbered key under a prefix. Other keys may sort

@@ -20,14 +20,14 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from vaultdb import limits
 from vaultdb.btree.links import NAME_BYTES, unpack_page
-from vaultdb.kv import rows
 from vaultdb.kv.commands import PagesOp, end_of_prefix
-from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.pages import ID_BYTES, has_pages, split_names
 from vaultdb.kv.failures import RESERVATION_ENDED, CommandFailed
-from vaultdb.kv.pages import ID_BYTES, has_pages, split_names
-from vaultdb.kv.state import READ_KEYS, ReplicatedState
+from vaultdb.kv.state.deadlines import DeadlineEntry, DeadlineIndex
+from vaultdb.kv.state.overlay import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import Versioned, root_of, stored_bytes
-from vaultdb.kv.turns import HASH_BYTES, hash_keys
+from vaultdb.kv.waiting.turns import HASH_BYTES, hash_keys
 from vaultdb.versions import COMMANDS_WITH_KEYED_GARBAGE
 
 OWNER_CHECK_MS = 600_000

@@ -8,12 +8,12 @@ expires early, and at most an eighth late.
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.kv import rows
 from vaultdb.kv.commands import INTEGER_MAX
-from vaultdb.kv.deadlines import DeadlineIndex
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.encoding.rows import SessionRow
 from vaultdb.kv.failures import SESSION_EXISTS, SESSION_NOT_FOUND, TOO_MANY, CommandFailed
-from vaultdb.kv.rows import SessionRow
-from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.state.deadlines import DeadlineIndex
+from vaultdb.kv.state.overlay import ReplicatedState
 
 _SLACK_FRACTION = 8
 BLIND_DELETES_MAX = 8

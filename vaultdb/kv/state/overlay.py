@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from vaultdb.kv import rows
+from vaultdb.kv.encoding import rows
+from vaultdb.kv.state.write_buffer import WriteBuffer
 from vaultdb.kv.store import (
     PLAIN_FIELDS,
     STRING_MARK,
@@ -19,7 +20,6 @@ from vaultdb.kv.store import (
     binding_of,
     root_or_mark,
 )
-from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.limits import KEYS_END, TAPE_NUMBER_DIGITS, UNRECORDED_PREFIXES
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, COMMANDS_WITH_UNRECORDED_KEYS, Versions
 
