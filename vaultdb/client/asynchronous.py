@@ -144,7 +144,8 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncWatchIterator[V]:
         """Iterate over every change in a range, in order and without duplicates or gaps, until the watch is closed.
 
-        The watch starts on entering `async with`, or else when the first event is requested.
+        The watch starts on entering `async with`, or else when the first event is requested. With `conflate`, a reader
+        that falls behind gets only the latest state of each key.
         """
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
         return AsyncWatchIterator(self, watcher)

@@ -375,8 +375,8 @@ class Consumer(BaseConsumer[V]):
         returned. A failed commit does not rewind the consumer; use `seek` for that. Raises BadRequest if `then` would
         be executed for an entry that is already committed.
 
-        Raises Lost, and changes nothing, if another process has taken over. After Undecided, every call raises Lost,
-        because only a new consumer can find out where to continue.
+        Raises Lost, and changes nothing, if another process has taken over. After Undecided, reads, seeks and commits
+        raise Lost, because only a new consumer can find out where to continue.
         """
         outcome: Outcome = self._client._run(self._commit(compare, then, through))
         return outcome

@@ -382,7 +382,7 @@ class Mirror(Mapping[str, V]):
 
     @property
     def staleness_s(self) -> float:
-        """An upper bound on the age of the data: every write that was acknowledged longer ago than this is included."""
+        """An upper bound on the age of the data: every write that was committed longer ago than this is included."""
         return self._state.staleness_s
 
     def snapshot(self) -> Snapshot[V]:

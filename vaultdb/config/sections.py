@@ -33,7 +33,7 @@ class NodeAddress:
     """The identity and addresses of one member."""
 
     id: MemberId
-    """The node's Raft id. Never reuse it for another machine."""
+    """The node's Raft id. Another node can use it only after this one has been removed from the cluster."""
     name: Name
     """The node's name, which may contain lower-case letters, digits and hyphens."""
     host: Host

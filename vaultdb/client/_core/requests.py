@@ -20,7 +20,7 @@ from vaultdb.errors import BadRequest, TooLarge, shown
 
 
 class Bounded(NamedTuple):
-    """The read level `bounded`: includes every write that was acknowledged at least `max_staleness_ms` ago."""
+    """The read level `bounded`: includes every write that was committed at least `max_staleness_ms` ago."""
 
     max_staleness_ms: int
 
