@@ -54,11 +54,11 @@ _README_ROWS = {
 
 
 def with_current_rates(readme: str, page: str) -> str:
-    """Return the README with the rates from the page. Each other store's rate is followed by its ratio to ours."""
+    """Return the README with the rates from the page. Each other store's rate is followed by ours divided by it."""
     for title, figure in _README_ROWS.items():
         cells = page.split(f"\n| {figure} |")[1].split("|")[:5]
         ours, _source, etcd, redis, valkey = (int(cell.replace(",", "")) for cell in cells)
-        others = [(rate, rate / ours) for rate in (etcd, valkey, redis)]
+        others = [(rate, ours / rate) for rate in (etcd, valkey, redis)]
         shown = (f"{rate:,} ({ratio:.{2 if ratio < 1 else 1 if ratio < 10 else 0}f} ×)" for rate, ratio in others)
         readme = re.sub(rf"(?m)^\| {title} \|.*", tables.row([title, f"{ours:,}", *shown]), readme)
     return readme

@@ -19,6 +19,7 @@ from bench.harness.results import CampaignResult, plain_parser
 COLUMNS = ("fault", "rounds", "VaultDB gap (ms)", "with reads (ms)", "etcd gap (ms)")
 FAULTS = {
     "kill": "The leader is killed and restarted",
+    "two": "A follower and the leader are killed and restarted",
     "consensus": "The leader's consensus process is killed",
     "pause": "The leader is frozen",
     "blackhole": "The leader's host is unreachable",

@@ -7,6 +7,7 @@ into the leader, holds it for at least HOLD_MS, ends it, and waits until all nod
 measured from the fault until a second after its end, so that it includes the return of the old leader.
 
     kill        kill -9 of all its processes; it is started again after the gap
+    two         the same for a follower and the leader
     consensus   kill -9 of its consensus process alone, which its supervisor starts again (VaultDB only)
     pause       SIGSTOP, then SIGCONT
     blackhole   all packets from and to its host are lost, those of clients too
@@ -59,6 +60,11 @@ def killed(cluster: LocalCluster | EtcdCluster, *nodes: int) -> Iterator[None]:
         yield
 
 
+def kill_two(cluster: AnyCluster, leader: int) -> contextlib.AbstractContextManager[None]:
+    """Kill a follower and then the leader, so that the follower takes no part in the election."""
+    return killed(cluster, (leader + 1) % NODES, leader)
+
+
 @contextlib.contextmanager
 def consensus(cluster: AnyCluster, leader: int) -> Iterator[None]:
     kill_now(cluster.pids(leader), "consensus")
@@ -104,6 +110,7 @@ def stall(cluster: AnyCluster, leader: int) -> Iterator[None]:
 
 FAULTS: dict[str, Callable[[AnyCluster, int], contextlib.AbstractContextManager[None]]] = {
     "kill": killed,
+    "two": kill_two,
     **{one.__name__: one for one in (consensus, pause, blackhole, deaf, mute, stall)},
 }
 
@@ -126,7 +133,7 @@ class FaultRounds:
         hold_until_ns = deadline_after_ms(HOLD_MS)
         with FAULTS[name](self._cluster, leader):
             self._wait_for_success(name)
-            if name not in ("kill", "consensus"):
+            if name not in ("kill", "two", "consensus"):
                 sleep_ms(max(0.0, ms_until(hold_until_ns)))
         sleep_ms(SETTLE_MS)
         ended_ns = monotonic_ns()

@@ -12,7 +12,7 @@ first-read          A follower's first linearizable read after 11 s without read
 new-keys            Writes new keys, and reads five times as many at random on all nodes, in 64 pipelines of 16. The
                     baseline is the same reads again, when each node has read those keys before.
 
-All rows use one cluster of five nodes. A ratio is the quotient of the two medians shown. The exit status is 0 only if
+All rows use one cluster of five nodes. A ratio below 1 means slower than the baseline. The exit status is 0 only if
 no request failed, no write was lost, and no checked read was stale or wrong.
 """
 
@@ -203,7 +203,8 @@ class Row(NamedTuple):
         if not baselines:
             return [*cells, "–", "–"]
         baseline = statistics.median(baselines)
-        return [*cells, self.template.format(baseline), f"{statistics.median(values) / baseline:.2f}"]
+        quotient = statistics.median(values) / baseline
+        return [*cells, self.template.format(baseline), f"{quotient if self.worst is min else 1 / quotient:.2f}"]
 
 
 def _pause_row(fault: str, *, is_killed: bool = True) -> Row:

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.mark.parametrize(
-    "faults", [("kill", "consensus"), ("pause", "stall"), ("blackhole", "deaf", "mute")], ids=" ".join
+    "faults", [("kill", "two", "consensus"), ("pause", "stall"), ("blackhole", "deaf", "mute")], ids=" ".join
 )
 def test_writes_and_reads_continue(faults: tuple[str, ...]) -> None:
     """Each fault is injected twice, and another node takes over while it lasts. No

@@ -10,8 +10,8 @@ Each has its writes on disk before they count: VaultDB, etcd and Valkey on a maj
 single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with the same number of requests in
 flight. They are multiplexed on one connection per node, as etcd's own client does.
 
---summary measures the main figures on all systems, and ends by killing and freezing the leaders. With --summary or
---compare, this checkout's source build is measured beside the compiled one.
+--summary measures the main figures on all systems. With --summary or --compare, this checkout's source build is
+measured beside the compiled one.
 
 No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
 reads begins when all read leases have ended. If a request fails or a sampled answer is wrong, no table is printed and
@@ -51,7 +51,7 @@ from bench.load.dialects import (
 )
 from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall, TapeRequest, compile_player
 from bench.perf.request_cost import CpuUsage
-from bench.perf.ycsb import failover, report
+from bench.perf.ycsb import report
 from bench.perf.ycsb.report import YcsbRound
 from bench.perf.ycsb.rows import BOOKING, FEATURE_ROWS, POST, ROWS, ROWS_FULL, SUMMARY, WORKLOADS, ClientSetup, YcsbRow
 from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest, etcd, redis, valkey, vaultdb
@@ -289,7 +289,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
     selection = parser.add_mutually_exclusive_group()
-    selection.add_argument("--summary", action="store_true", help="the main figures, including failover")
+    selection.add_argument("--summary", action="store_true", help="the main figures")
     selection.add_argument("--features", action="store_true", help="the cost of retention, Flask and encryption")
     selection.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
     selection.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these rows, such as '64 .*: A'")
@@ -326,11 +326,10 @@ def main() -> int:
         if faults := report.faults(found, loaded):
             print("\n".join(f"WRONG: {fault}" for fault in faults), file=sys.stderr)
             return 1
-        gaps_ms = failover.measure(systems, rounds) if arguments.summary else {}
     names = [system.name for system in systems]
     parts = [conditions(systems, keys, seconds, rounds), load_table(systems, loaded)]
     if arguments.summary:
-        parts.append(report.summary(found, gaps_ms, names))
+        parts.append(report.summary(found, names))
     elif arguments.features:
         parts.append(report.features(found, names))
     elif arguments.compare:

@@ -88,7 +88,7 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
     )
 
 
-def summary(found: YcsbResults, gaps_ms: Mapping[str, Mapping[str, Sequence[float]]], names: Sequence[str]) -> str:
+def summary(found: YcsbResults, names: Sequence[str]) -> str:
     """Return the table of the main figures of all systems, or an empty string if there are none."""
     lines: list[tuple[str, dict[str, str]]] = []
     for row, title in SUMMARY.items():
@@ -98,9 +98,6 @@ def summary(found: YcsbResults, gaps_ms: Mapping[str, Mapping[str, Sequence[floa
             lines.append((f"Write {title}", {name: _percentiles(rounds, UPDATE) for name, rounds in results}))
         else:
             lines.append((title, {name: f"{per_second(rounds):,.0f}" for name, rounds in results}))
-    for fault, by_name in gaps_ms.items():
-        cells = {name: f"{statistics.median(gaps):,.0f} / {max(gaps):,.0f}" for name, gaps in by_name.items()}
-        lines.append((f"Failover (ms): {fault}", cells))
     rows = [(title, *(cells.get(name, "–") for name in names)) for title, cells in lines if cells]
     return table([*SUMMARY_COLUMNS, *names], rows) if rows else ""
 

@@ -43,8 +43,6 @@ class SystemUnderTest(NamedTuple):
     """Returns the position of the current leader in each list of ports."""
     after_writes: Callable[[], None] = lambda: None
     """Prepares the store for a measurement that follows the load or other writes."""
-    cluster: LocalCluster | EtcdCluster | None = None
-    """The nodes, unless the store is a single server."""
 
 
 @contextmanager
@@ -77,7 +75,6 @@ def vaultdb(
             pids,
             program,
             cluster.leader,
-            cluster=cluster,
         )
 
 
@@ -100,7 +97,7 @@ def etcd() -> Iterator[SystemUnderTest]:
 
         version = output.split()[2]
         yield SystemUnderTest(
-            "etcd", version, {"http": ports}, {"http": EtcdDialect}, pids, None, cluster.leader, restart, cluster
+            "etcd", version, {"http": ports}, {"http": EtcdDialect}, pids, None, cluster.leader, restart
         )
 
 

@@ -28,7 +28,7 @@ class HookFailed(Exception):
 
 @dataclasses.dataclass(frozen=True)
 class Release:
-    """What templates/_release.tpl passes in the variable RELEASE."""
+    """The values that templates/_release.tpl passes in the variable RELEASE."""
 
     name: str
     namespace: str

@@ -15,6 +15,7 @@ from tests.patient import PatientCluster
 def test_a_ratio_follows_from_the_figures_beside_it() -> None:
     samples = [Sample(900, 1_000), Sample(90, 100), Sample(1_900, 950)]
     assert ROWS["concurrent"].cells(samples)[1:] == ["900/s", "90/s", "950/s", "0.95"]
+    assert ROWS["first-read"].cells([Sample(20, 10)])[-1] == "0.50", "a longer latency is slower too"
 
 
 def test_the_worst_pause_is_the_longest() -> None:

@@ -12,7 +12,7 @@ import redis
 from bench.harness.cluster import ROOT
 from bench.load.dialects import HttpDialect, RespDialect, key_of
 from bench.load.player import PlayResult, TapeRequest, compile_player
-from bench.perf.ycsb import failover, main
+from bench.perf.ycsb import main
 from bench.perf.ycsb.rows import BOOKING, HTTP, HTTP_LEADER, PUT, ROWS, ROWS_FULL, SUMMARY, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest, etcd, valkey
 from tests.api.resp.redis_server import find_valkey
@@ -115,18 +115,6 @@ def test_etcd_is_restarted_with_the_loaded_keys(tmp_path: Path, monkeypatch: pyt
         assert (played.faults, played.answers > 0) == ([], True)
         ((played, _),) = bench.measure(next(row for row in SUMMARY if row.setup.protocol == "redis"))["etcd"]
         assert (played.faults, played.answers > 0) == ([], True)
-
-
-@pytest.mark.long
-@pytest.mark.system
-def test_each_fault_of_the_summary_causes_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failover, "_SETTLE_MS", 0)
-    with PatientCluster(5) as cluster:
-        term = cluster.status(cluster.leader())["term"]
-        single = SystemUnderTest("Redis", "", {}, {}, [])
-        gaps = failover.measure([single, single._replace(name="VaultDB", cluster=cluster)], rounds=1)
-        assert [list(gaps[fault]) for fault in failover.FAULTS] == [["VaultDB"]] * 3
-        assert cluster.status(cluster.leader_of_all())["term"] >= term + 3
 
 
 @pytest.mark.long

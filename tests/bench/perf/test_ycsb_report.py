@@ -8,7 +8,7 @@ from pathlib import Path
 from bench.harness import tables
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb import failover, main, report
+from bench.perf.ycsb import main, report
 from bench.perf.ycsb.report import YcsbRound
 from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, HTTP_STEADY, PUT, REDIS, ROWS, SUMMARY, YcsbRow
 from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest
@@ -58,16 +58,15 @@ def test_versions_are_compared_by_their_medians_with_the_range_of_the_rounds() -
     assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]
 
 
-def test_the_summary_has_the_measured_rates_percentiles_and_gaps() -> None:
+def test_the_summary_has_the_measured_rates_and_percentiles() -> None:
     rounds = [round_of(4_000, 400), round_of(10, 10), round_of(9_000, 900)]
     found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [round_of(20, 2)]}}
     assert report.tables(found, NAMES) == ""
     found[YcsbRow(HTTP_LEADER, PUT)] = {"Redis": [round_of(0, 8)], "VaultDB": [round_of(0, 2)]}
-    assert report.summary(found, {"kill": {"etcd": [9, 1, 2]}}, NAMES).splitlines()[2:] == [
+    assert report.summary(found, NAMES).splitlines()[2:] == [
         "| Writes/s, 256 connections to the leader | 1 | – | 4 |",
         "| Read latency (ms), median / p99 / p99.9 | 400.00 / 4000.0 / 8000.0 | 2.00 / 20.0 / 40.0 | – |",
         "| Write latency (ms), median / p99 / p99.9 | 40.00 / 400.0 / 800.0 | 0.20 / 2.0 / 4.0 | – |",
-        "| Failover (ms): kill | – | 2 / 9 | – |",
     ]
 
 
@@ -94,7 +93,7 @@ def test_the_output_fits_the_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
     names = ["VaultDB", SOURCE, "etcd", "Redis", VALKEY]
     promised = {row: {name: [round_of(10, 1)] for name in names} for row in SUMMARY}
-    summary = report.summary(promised, {fault: {"etcd": [1]} for fault in failover.FAULTS}, names)
+    summary = report.summary(promised, names)
     systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in names]
     loading = main.load_table(systems, dict.fromkeys(names, round_of(0, 20).played))
     tables.update(page, "Comparison with etcd and Redis", f"{loading}\n\n{summary}")

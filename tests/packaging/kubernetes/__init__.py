@@ -3,7 +3,7 @@
 cluster         starts the cluster, and runs commands in it
 control_plane   the cluster's first process, which runs the real etcd, API server, controller manager and scheduler
 kubelet         stands in for the kubelet and the container runtime
-kubectl         stands in for `kubectl exec`, `logs` and `port-forward`
+kubectl         emulates `kubectl exec`, `logs` and `port-forward`
 network         stands in for the network plugin, kube-proxy and DNS
 api             the client with which the stand-ins reach the API server
 

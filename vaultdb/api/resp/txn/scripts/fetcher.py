@@ -3,7 +3,7 @@
 Each undeclared key costs a round trip. After some of them, the script therefore *guesses*: it treats further keys as
 missing, and runs on only to collect their names. They are then read together for the next run, which may make four
 times as many round trips. A script with N such keys thus needs one more run, or O(log N) if each value names the
-next key. A script that fetches many single pages is told to look ahead in a similar way (lua/look_ahead.py).
+next key. A script that fetches many single pages looks ahead in a similar way (lua/look_ahead.py).
 """
 
 from __future__ import annotations
