@@ -4,8 +4,9 @@ The tests start thousands of nodes and commands, and a new interpreter spends up
 more than most of them spend on their work. conftest.py therefore replaces `subprocess.Popen` with the class of this
 module. A forked program is a real process, with its own pid, arguments, environment, streams and exit code.
 
-Whenever a fork could behave differently, `Popen` starts a new interpreter as usual (`_can_fork`). The fault campaigns
-and everything that a shell runs start that way too. A test of the start itself asks for the fixture `cold_start`.
+Whenever a fork could behave differently, `Popen` starts a new interpreter as usual (`_sources_of`). The fault campaigns
+start that way too, and so does everything that a shell runs, unless it uses `python_script`. A test of the start itself
+asks for the fixture `cold_start`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import os
 import pkgutil
 import runpy
 import select
+import shlex
 import socket
 import subprocess
 import sys
@@ -32,10 +34,16 @@ from typing import Any, NoReturn
 
 import setproctitle
 
-from vaultdb.runtime import failpoints
+from tests import fork_client
+from tests.fork_client import NUMBER_BYTES, read_number, request_fork
 
 ROOT = Path(__file__).parent.parent
 RealPopen = subprocess.Popen
+SOURCES = {ROOT}
+"""The source trees whose launcher.py is forked. Tests add those of other releases, and each gets its own server."""
+CONSTANTS: dict[str, object] = {}
+"""Values that replace constants in the programs that `Popen` forks, by "module:NAME". Use it to shorten fixed waits."""
+_REDIRECT_PORTS = str(ROOT / "bench" / "harness" / "redirect_ports.py")
 _PACKAGES = ("vaultdb.cli", "tests.", "examples.")
 """Prefixes of the modules that are forked if they are run with `-m`."""
 _READ_AT_START = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "MALLOC_")
@@ -43,46 +51,76 @@ _READ_AT_START = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "MALLOC_")
 _OPTIONS = {"stdin", "stdout", "stderr", "cwd", "env", "text", "encoding", "errors", "bufsize"}
 """The options of `subprocess.Popen` that a fork supports."""
 _REQUEST_BYTES_MAX = 1 << 20
-_NUMBER_BYTES = 4
-"""The server replies through a pipe with two numbers: first the pid, and later the exit code."""
+_PRELOADED = (
+    "monitor.server", "vaultdb.supervisor.entry_points", "vaultdb.supervisor.mains",
+    # The programs import these on first use.
+    "_strptime", "encodings.idna", "rich._emoji_codes", "structlog",
+)  # fmt: skip
+"""The modules that a server imports besides the commands, if its release has them."""
+
+
+def _clock_of(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables of an adjustable clock (bench/harness/wall_clock.py). Each clock gets its own server."""
+    return {name: environment[name] for name in ("LD_PRELOAD", "WALL_CLOCK") if "WALL_CLOCK" in environment}
 
 
 def _inherited(environment: Mapping[str, str]) -> list[object]:
     """Return the state that a fork would take from the server instead of from the calling thread."""
-    variables = {name: value for name, value in environment.items() if name.startswith(_READ_AT_START)}
+    names = environment.keys() - {"PYTHONDONTWRITEBYTECODE", *_clock_of(environment)}
+    variables = {name: environment[name] for name in names if name.startswith(_READ_AT_START)}
     return [os.geteuid(), os.readlink("/proc/thread-self/ns/net"), variables]
 
 
 _INHERITED = _inherited(os.environ)
 _lock = threading.Lock()
-_servers: dict[str, tuple[subprocess.Popen[bytes], socket.socket]] = {}
-"""This process's servers and their connections, by mount namespace. Some tests enter a new namespace permanently."""
+_servers: dict[object, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+"""This process's servers and their connections."""
 
 
-def _can_fork(command: Any, options: Mapping[str, Any]) -> bool:
+def _sources_of(command: Any, options: Mapping[str, Any]) -> Path | None:
+    """Return the source tree whose server can fork the command, or None if it needs a new interpreter."""
     if not isinstance(command, list | tuple) or len(command) < 3 or not options.keys() <= _OPTIONS:
-        return False
+        return None
     python, first, second = map(str, command[:3])
-    directory = Path(options.get("cwd") or ".").resolve()
-    has_other_sources = directory != ROOT and (directory / "vaultdb" / "__init__.py").exists()
-    is_our_module = first == "-m" and second.startswith(_PACKAGES) and not has_other_sources
-    if python != sys.executable or not (is_our_module or first == str(ROOT / "launcher.py")):
-        return False
-    environment = options.get("env")
-    return _inherited(os.environ if environment is None else environment) == _INHERITED
+    if python != sys.executable or _inherited(_environment_of(options)) != _INHERITED:
+        return None
+    if first == "-m":
+        directory = Path(options.get("cwd") or ".").resolve()
+        has_other_sources = directory != ROOT and (directory / "vaultdb" / "__init__.py").exists()
+        return ROOT if second.startswith(_PACKAGES) and not has_other_sources else None
+    script = Path(command[3] if first == _REDIRECT_PORTS else first)
+    return script.parent if script.name == "launcher.py" and script.parent in SOURCES else None
 
 
-def _connection() -> socket.socket:
-    """Return the connection to the server, which starts on first use and exits when the connection is closed."""
-    namespace = os.readlink("/proc/thread-self/ns/mnt")
+def _environment_of(options: Mapping[str, Any]) -> dict[str, str]:
+    return dict(os.environ if options.get("env") is None else options["env"])
+
+
+def _connection(sources: Path, **clock: str) -> socket.socket:
+    """Return the connection to a server, which starts on first use and exits when the connection is closed."""
+    key = sources, os.readlink("/proc/thread-self/ns/mnt"), *clock.values()  # Some tests stay in a new namespace.
     with _lock:
-        if namespace not in _servers:
+        if key not in _servers:
             ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:
-                server = RealPopen([sys.executable, "-m", __name__], cwd=ROOT, stdin=theirs, stdout=subprocess.DEVNULL)
-            _servers[namespace] = server, ours
+                command = [sys.executable, "-m", __name__, str(sources)]
+                server = RealPopen(command, cwd=ROOT, env=os.environ | clock, stdin=theirs, stdout=subprocess.DEVNULL)
+            _servers[key] = server, ours
             atexit.register(ours.close)
-        return _servers[namespace][1]
+        return _servers[key][1]
+
+
+def python_script() -> tuple[str, list[int]]:
+    """Return a shell script that acts like Python but forks the `vaultdb` commands, and the `pass_fds` for its shell.
+
+    The shell must stay in this session, and signals must be sent to its process group.
+    """
+    python = shlex.quote(sys.executable)
+    if subprocess.Popen is not Popen:
+        return f'exec {python} "$@"', []
+    server = _connection(ROOT).fileno()
+    forked = f'exec {python} -I -S {shlex.quote(fork_client.__file__)} {server} "$@"'
+    return f'case "$1 $2" in *"launcher.py "* | "-m vaultdb.cli") {forked};; esac; exec {python} "$@"', [server]
 
 
 class Popen(RealPopen):  # type: ignore[type-arg]
@@ -91,7 +129,7 @@ class Popen(RealPopen):  # type: ignore[type-arg]
     _replies: int | None = None
 
     def __init__(self, args: Any, *positional: Any, **options: Any) -> None:
-        self._is_forked = not positional and _can_fork(args, options)
+        self._sources = None if positional else _sources_of(args, options)
         self._options = options
         self._reply_lock = threading.Lock()
         super().__init__(args, *positional, **options)
@@ -99,32 +137,32 @@ class Popen(RealPopen):  # type: ignore[type-arg]
     def _execute_child(self, args: Any, *details: Any) -> None:
         """Replace the step of `subprocess.Popen` that forks and executes, after it has created the pipes."""
         inherited: Any = super()
-        if not self._is_forked:
+        if self._sources is None:
             inherited._execute_child(args, *details)
             return
         pipes = details[9:15]  # the reading and the writing end for each of stdin, stdout and stderr; -1 if unused
         streams = [number if end == -1 else end for number, end in enumerate((pipes[0], pipes[3], pipes[5]))]
-        environment = self._options.get("env")
-        request = {
-            "arguments": [os.fspath(word) for word in args[1:]],
-            "directory": os.path.abspath(self._options.get("cwd") or "."),
-            "environment": dict(os.environ if environment is None else environment),
-        }
-        self._replies, writing_end = os.pipe()
-        socket.send_fds(_connection(), [json.dumps(request, default=os.fspath).encode()], [*streams, writing_end])
-        os.close(writing_end)
+        environment = _environment_of(self._options)
+        self._replies = request_fork(
+            _connection(self._sources, **_clock_of(environment)),
+            streams,
+            arguments=args[1:],
+            directory=os.path.abspath(self._options.get("cwd") or "."),
+            environment=environment,
+            constants=CONSTANTS,
+        )
         inherited._close_pipe_fds(*pipes)
-        self.pid = _read_number(self._replies)
+        self.pid = read_number(self._replies)
 
     def poll(self) -> int | None:
-        if not self._is_forked:
+        if self._sources is None:
             return super().poll()
         with contextlib.suppress(subprocess.TimeoutExpired):
             return self.wait(0)
         return None
 
     def wait(self, timeout: float | None = None) -> int:
-        if not self._is_forked:
+        if self._sources is None:
             return super().wait(timeout)
         if self.returncode is None:
             assert self._replies is not None
@@ -134,7 +172,7 @@ class Popen(RealPopen):  # type: ignore[type-arg]
                 raise subprocess.TimeoutExpired(self.args, timeout or 0)
             with self._reply_lock:
                 if self.returncode is None:
-                    self.returncode = _read_number(self._replies)
+                    self.returncode = read_number(self._replies)
         return int(self.returncode)
 
     def __del__(self, close: Any = os.close) -> None:
@@ -143,21 +181,16 @@ class Popen(RealPopen):  # type: ignore[type-arg]
         super().__del__()
 
 
-def _read_number(pipe: int) -> int:
-    data = os.read(pipe, _NUMBER_BYTES)
-    assert data, "the fork server has exited"
-    return int.from_bytes(data, signed=True)
-
-
 def _write_number(pipe: int, number: int) -> None:
     with contextlib.suppress(BrokenPipeError):  # the test has dropped its Popen
-        os.write(pipe, number.to_bytes(_NUMBER_BYTES, signed=True))
+        os.write(pipe, number.to_bytes(NUMBER_BYTES, signed=True))
 
 
 # The server.
 
 
-def _serve() -> None:
+def _serve(sources: str) -> None:
+    sys.path[0] = sources
     setproctitle.getproctitle()  # locates the memory of the title, which is impossible once the environment changes
     _import_programs()
     requests = socket.socket(fileno=os.dup(0))
@@ -185,16 +218,35 @@ def _serve() -> None:
 def _import_programs() -> None:
     gc.disable()
     commands = importlib.import_module("vaultdb.cli")
-    for module in pkgutil.walk_packages(commands.__path__, "vaultdb.cli."):
+    for module in pkgutil.walk_packages(getattr(commands, "__path__", []), "vaultdb.cli."):
         if not module.name.endswith("__main__"):
             importlib.import_module(module.name)
-    for name in ("vaultdb.supervisor.entry_points", "monitor.server", "requirements.environment", "tests.processes"):
-        importlib.import_module(name)
-    # Most nodes never get a Redis client, and a script process would cost more than the rest of their start.
-    # In these nodes, the first script starts it.
-    importlib.import_module("vaultdb.api.resp.server").RedisServer.start_scripts = lambda _: asyncio.sleep(0)
+    for name in _PRELOADED:
+        with contextlib.suppress(ModuleNotFoundError):
+            importlib.import_module(name)
+    if sys.path[0] == str(ROOT):
+        importlib.import_module("requirements.environment")
+        importlib.import_module("tests.processes")
+    _shorten_starts()
     gc.freeze()
     gc.enable()
+
+
+def _shorten_starts() -> None:
+    """Do once what every process would do when it starts, and postpone what few of them need."""
+    from werkzeug.routing import Rule
+
+    if models := sys.modules.get("vaultdb.health.status_model"):
+        for model in list(vars(models).values()):
+            if hasattr(model, "model_rebuild") and model.__module__ == models.__name__:
+                model.model_rebuild()
+    # Werkzeug compiles two functions for each route, which only `url_for` and redirects call.
+    builder = Rule._compile_builder
+    Rule._compile_builder = lambda *rule: lambda *values, **named: builder(*rule)(*values, **named)
+    # Most nodes never get a Redis client, and a script process would cost more than the rest of their start.
+    # In these nodes, the first script starts it.
+    if server := getattr(sys.modules.get("vaultdb.api.resp.server"), "RedisServer", None):
+        server.start_scripts = lambda _: asyncio.sleep(0)
 
 
 def _become(request: dict[str, Any], streams: list[int], replies: int) -> NoReturn:
@@ -207,7 +259,14 @@ def _become(request: dict[str, Any], streams: list[int], replies: int) -> NoRetu
         os.environ.clear()
         os.environ.update(request["environment"])
         tempfile.tempdir = None
-        importlib.reload(failpoints)  # it reads the environment when it is imported
+        if "group" in request:
+            os.setpgid(0, request["group"])
+        if failpoints := sys.modules.get("vaultdb.runtime.failpoints"):
+            importlib.reload(failpoints)  # it reads the environment when it is imported
+        for constant, value in request.get("constants", {}).items():
+            pkgutil.resolve_name(constant)  # fails if it has been renamed
+            module, name = constant.split(":")
+            setattr(sys.modules[module], name, value)
         setproctitle.setproctitle(" ".join([sys.executable, *request["arguments"]]).encode(errors="replace").decode())
         _write_number(replies, os.getpid())
         os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -224,7 +283,7 @@ def _reopen_streams() -> None:
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         old = getattr(sys, name)
         new: Any = os.fdopen(number, "w" if number else "r", encoding=old.encoding, errors=old.errors, closefd=False)
-        new.reconfigure(line_buffering=number == 2 or old.write_through or new.isatty())
+        new.reconfigure(line_buffering=number == 2 or bool(os.environ.get("PYTHONUNBUFFERED")) or new.isatty())
         setattr(sys, name, new)
 
 
@@ -249,4 +308,4 @@ def _run(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    _serve()
+    _serve(sys.argv[1])

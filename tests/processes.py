@@ -20,13 +20,14 @@ test never waits for the full time.
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = PATIENCE_S) -> None:
     """Wait until `condition` is true. If that takes longer than `seconds`, fail the test with the message `what`."""
-    deadline_ns = clock.deadline_after_ms(seconds * 1000)
-    pause_ms = 5.0
+    begun_ns = checked_ns = clock.monotonic_ns()
     while not condition():
-        if clock.ms_until(deadline_ns) <= 0:
+        waited_ms, check_ms = -clock.ms_until(begun_ns), -clock.ms_until(checked_ns)
+        if waited_ms >= seconds * 1000:
             pytest.fail(f"not within {seconds} s: {what}")
-        clock.sleep_ms(pause_ms)
-        pause_ms = min(pause_ms * 1.1, 25)
+        # A check that sends requests or runs a command would otherwise keep a processor busy throughout a long wait.
+        clock.sleep_ms(min(5 + waited_ms / 8, max(25, 10 * check_ms), 500))
+        checked_ns = clock.monotonic_ns()
 
 
 def set_the_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:

@@ -140,7 +140,9 @@ def of_page(page: str) -> list[Command]:
 
 
 @pytest.fixture
-def sandbox() -> Iterator[Sandbox]:
+def sandbox(page: str, request: pytest.FixtureRequest) -> Iterator[Sandbox]:
+    if page == "README.md":
+        request.getfixturevalue("cold_start")
     with Sandbox() as sandbox:
         yield sandbox
 

@@ -1,6 +1,6 @@
 """A checkout with a running cluster, in which the documented commands run as written.
 
-The shell's PATH contains only the programs in `PROGRAMS` and `SUBSTITUTES`, so a page that uses any other program
+The shell's PATH contains only Python, `PROGRAMS` and `SUBSTITUTES`, so a page that uses any other program
 fails. Ports and paths in the commands are rewritten to refer to the test cluster.
 """
 
@@ -13,10 +13,10 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 from typing import Self
 
 from bench.harness.cluster import LocalCluster
+from tests import fork_server
 from tests.documentation import answers
 from tests.documentation.pages import PROJECT, Command
 from tests.processes import wait_until
@@ -24,9 +24,8 @@ from tests.processes import wait_until
 NODES = 5
 PROGRAMS = ("cat", "curl", "cut", "grep", "mkdir", "mv", "redis-cli", "sh", "sleep", "tar")
 SUBSTITUTES = {
-    "python": f'exec {sys.executable} "$@"',
-    "python3": f'exec {sys.executable} "$@"',
-    "vaultdb": f'exec {sys.executable} -m vaultdb.cli "$@"',
+    "python3": 'exec python "$@"',
+    "vaultdb": 'exec python -m vaultdb.cli "$@"',
     "sudo": 'exec "$@"',
     "systemctl": 'for unit; do :; done; test -f "packaging/$unit.service"',
     "make": f'exec {shutil.which("make")} --dry-run "$@"',
@@ -93,7 +92,8 @@ class Sandbox:
         programs.mkdir()
         for name in PROGRAMS:
             (programs / name).symlink_to(str(shutil.which(name)))
-        for name, line in SUBSTITUTES.items():
+        python, self._descriptors = fork_server.python_script()
+        for name, line in {"python": python, **SUBSTITUTES}.items():
             (programs / name).write_text(f"#!/bin/sh\n{line}\n")
             (programs / name).chmod(0o755)
 
@@ -117,7 +117,7 @@ class Sandbox:
             assert output, f"{command}\nends and says nothing"
         else:
             done = subprocess.run(
-                ["sh", "-c", text], cwd=self.directory, env=self._environment(),
+                ["sh", "-c", text], cwd=self.directory, env=self._environment(), pass_fds=self._descriptors,
                 capture_output=True, text=True, input=f"{_CONFIRMATION}\n", timeout=90,
             )  # fmt: skip
             assert done.returncode != NOT_FOUND, (
@@ -222,7 +222,7 @@ class Sandbox:
         """Start a long-running command in the background, and return its first line of output."""
         process = subprocess.Popen(
             ["sh", "-c", f"exec {text}"], cwd=self.directory, env=self._environment(), text=True, process_group=0,
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, pass_fds=self._descriptors,
         )  # fmt: skip
         self._background.append(process)
         assert process.stdout is not None

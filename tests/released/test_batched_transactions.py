@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from bench.harness.cluster import ROOT
@@ -35,8 +33,8 @@ async def batched(client: AsyncClient[bytes], network: Network) -> None:
 
 
 @pytest.mark.parametrize("release", ["d98ede6", "c7fe603"])
-def test_bookings_work_with_an_earlier_release_and_are_batched_before_the_upgrade(tmp_path: Path, release: str) -> None:
-    with MixedNodes(1, check_out(HERE / release, tmp_path / "older")) as cluster:
+def test_bookings_work_with_an_earlier_release_and_are_batched_before_the_upgrade(release: str) -> None:
+    with MixedNodes(1, check_out(HERE / release)) as cluster:
         address = f"127.0.0.1:{cluster.base_port}"
         for is_native in (False, True):
             play(address, unbatched, is_native=is_native)

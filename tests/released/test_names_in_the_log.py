@@ -95,11 +95,11 @@ def write_all_kinds(cluster: SecureNodes, node: int, name: str) -> None:
     send("DELETE", f"/keys?prefix={name}/9")
 
 
-def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(release: Path, tmp_path: Path) -> None:
+def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(release: Path) -> None:
     """Promise: old and new nodes reach the same state, whichever of them leads. Until the upgrade, new commands are
     rejected with an explanation.
     """
-    older = check_out(release, tmp_path / "older")
+    older = check_out(release)
     with SecureNodes(3, older) as cluster:
         done(cluster.put(0, f"{LIMITS}old", "1"))
         cluster.replace(0, ROOT)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from bench.harness.cluster import ROOT
@@ -18,8 +16,8 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 _HISTORY = 3
 
 
-def test_changes_are_listed_whichever_program_has_retained_them(tmp_path: Path) -> None:
-    older = check_out(HERE / "3e3d948", tmp_path / "older")
+def test_changes_are_listed_whichever_program_has_retained_them() -> None:
+    older = check_out(HERE / "3e3d948")
     with (
         MixedNodes(1, older, settings={"storage.history_revisions": str(_HISTORY)}) as cluster,
         Client(f"127.0.0.1:{cluster.base_port}", timeout_s=PATIENCE_S) as client,

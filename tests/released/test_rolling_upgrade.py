@@ -6,13 +6,15 @@ current program with higher version numbers.
 
 from __future__ import annotations
 
+import atexit
 import io
 import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,6 +23,7 @@ import pytest
 from bench.harness.cluster import ROOT, wait_until
 from bench.load import steady
 from bench.load.steady import Writer, lost_writes, running
+from tests import fork_server
 from tests.consensus.programs import NEWER
 from tests.patient import PatientNodes
 from tests.processes import PATIENCE_S
@@ -107,29 +110,36 @@ class MixedNodes(PatientNodes):
         return self._processes.pop(node).wait(PATIENCE_S), self.last_output(node)
 
 
-def check_out(release: Path, directory: Path) -> Path:
-    """Extract the source of the release from this Git repository into `directory`."""
+@cache
+def check_out(release: Path) -> Path:
+    """Extract the source of the release from this Git repository. Tests share it, so it is imported only once."""
     packed = subprocess.run(["git", "archive", release.name], cwd=ROOT, capture_output=True)
     if packed.returncode != 0:
         pytest.skip(f"no program of the release {release.name}: {packed.stderr.decode().strip()}")
+    directory = Path(tempfile.mkdtemp(prefix="vdb"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
         state.extract(tar, directory)
+    fork_server.SOURCES.add(directory)
     return directory
 
 
 @pytest.fixture(scope="module")
-def older(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Tests share the programs, so that Python compiles their modules only once."""
-    return check_out(release, tmp_path_factory.mktemp("older"))
+def older(release: Path) -> Path:
+    return check_out(release)
 
 
 @pytest.fixture(scope="module")
 def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory of the simulated future release."""
     directory = tmp_path_factory.mktemp("newer") / "program"
-    shutil.copytree(ROOT, directory, ignore=shutil.ignore_patterns(".*", "__pycache__", "data", "docs", "tests"))
+    for package in ("vaultdb", "monitor", "requirements", "config"):
+        shutil.copytree(ROOT / package, directory / package)  # The bytecode stays valid.
+    for file in ("launcher.py", "pyproject.toml"):
+        shutil.copy(ROOT / file, directory)
     with (directory / "vaultdb" / "versions.py").open("a", encoding="utf-8") as table:
         table.write(f"NEWEST = {NEWER}\n")
+    fork_server.SOURCES.add(directory)
     return directory
 
 

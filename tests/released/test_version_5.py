@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 import redis
@@ -43,8 +42,8 @@ def holds_lease_after_a_read(cluster: MixedNodes, node: int) -> bool:
     return consensus["role"] == "follower" and consensus["read_lease"]["held"]
 
 
-def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_path: Path) -> None:
-    older = check_out(HERE / "3e3d948", tmp_path / "older")
+def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade() -> None:
+    older = check_out(HERE / "3e3d948")
     with MixedNodes(3, older) as cluster:
         cluster.replace(NEW, ROOT)
         cluster.check_writes()

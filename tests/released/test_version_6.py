@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from decimal import Decimal
-from pathlib import Path
 
 import pytest
 
@@ -25,9 +24,9 @@ def count(tx: Transaction[Decimal]) -> None:
     tx.put("count", (tx.get("count") or Decimal(0)) + 1)
 
 
-def test_a_mixed_cluster_agrees_and_refuses_the_additions_until_the_upgrade(tmp_path: Path) -> None:
+def test_a_mixed_cluster_agrees_and_refuses_the_additions_until_the_upgrade() -> None:
     with (
-        MixedNodes(3, check_out(HERE / "c7fe603", tmp_path / "older")) as cluster,
+        MixedNodes(3, check_out(HERE / "c7fe603")) as cluster,
         Client(f"{cluster.host}:{cluster.ports(OLD)['http']}", codec=DECIMAL, timeout_s=PATIENCE_S) as old,
         Client(f"{cluster.host}:{cluster.ports(NEW)['http']}", codec=DECIMAL, timeout_s=PATIENCE_S) as new,
     ):

@@ -65,7 +65,7 @@ def check_data(cluster, counts):
 
 
 def test_an_upgrade_under_load_keeps_hashes_tapes_and_the_archive_and_adds_collections(tmp_path):
-    older, archive = check_out(HERE / "1309288d", tmp_path / "older"), tmp_path / "archive"
+    older, archive = check_out(HERE / "1309288d"), tmp_path / "archive"
     with MixedNodes(3, older) as cluster, client_of(cluster) as client:
         ask(cluster, 0, ("MSET", 0, 0, 1, 0, 2, 0), ("HSET", "hash", 0, 0), ("HSET", "large", "first", LARGE))
         assert ask(cluster, 0, ("EXPIRE", "hash", 86_400), ("EXPIRE", "large", 86_400)) == [1, 1]

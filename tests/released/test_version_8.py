@@ -117,7 +117,7 @@ def replace_all(cluster, load, program):
 
 
 def test_queues_scripts_and_the_archive_survive_an_upgrade_and_a_downgrade(tmp_path):
-    older, archive = check_out(HERE / "4954ad4a", tmp_path / "older"), tmp_path / "archive"
+    older, archive = check_out(HERE / "4954ad4a"), tmp_path / "archive"
     with MixedNodes(3, older) as cluster:
         queues = Queues(cluster)
         queues.call(0, "XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")

@@ -26,8 +26,8 @@ def revisions_used(cluster, name):
     return ask(cluster, 0, revision)[0][0] - before[0]
 
 
-def test_internal_records_leave_the_history_only_after_the_switch(tmp_path):
-    with MixedNodes(3, check_out(HERE / "b81f62f7", tmp_path / "older")) as cluster:
+def test_internal_records_leave_the_history_only_after_the_switch():
+    with MixedNodes(3, check_out(HERE / "b81f62f7")) as cluster:
         cluster.replace(0, ROOT)
         assert revisions_used(cluster, b"mixed") >= 3
         for node in (1, 2):

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
+from tests import fork_server
 from tests.monitor.alerts.receivers import WebReceiver
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import __version__, config
@@ -46,19 +47,26 @@ class Site(EncryptedCluster):
             self.settings.extend(["--set", f'security.root_token_sha256="{digest}"'])
             self.token = file.read_text().strip()
         self._shells: list[subprocess.Popen[str]] = []
+        self._python = self.directory / "programs" / "python3"
+        self._python.parent.mkdir()
+        script, self._descriptors = fork_server.python_script()
+        self._python.write_text(f"#!/bin/sh\n{script}\n")
+        self._python.chmod(0o755)
 
     def login(self) -> dict[str, str]:
         return tokens.headers(self.token)
 
     def spawn(self, command: str | list[str], **options: Any) -> subprocess.Popen[str]:
         """Start a command in a new process group, which `close` kills."""
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        path = f"{self._python.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         environment = os.environ | {"PATH": path, "XDG_CACHE_HOME": str(self.directory / "cache")}
         options.setdefault("stdout", subprocess.DEVNULL)
-        words = ["sh", "-c", command] if isinstance(command, str) else command
+        options["pass_fds"] = self._descriptors
+        line = command if isinstance(command, str) else f"exec {shlex.join(command)}"
+        words = ["sh", "-c", line.replace(f"{sys.executable} ", "python3 ")]
         self._shells.append(
             subprocess.Popen(
-                words, cwd="/", env=environment, stderr=subprocess.STDOUT, text=True, start_new_session=True, **options
+                words, cwd="/", env=environment, stderr=subprocess.STDOUT, text=True, process_group=0, **options
             )
         )
         return self._shells[-1]

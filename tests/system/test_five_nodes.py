@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from bench.harness.cluster import LocalCluster, kill_now
+from tests import processes
 from tests.processes import PATIENCE_S
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 pytestmark = pytest.mark.system
 
@@ -68,13 +68,12 @@ def load(cluster: LocalCluster, nodes: list[int] | None = None) -> Iterator[Load
 
 
 def wait_until(condition: Callable[[], bool], what: str, within_ms: float = PATIENCE_S * 1000) -> None:
-    deadline_ns = deadline_after_ms(within_ms)
-    while ms_until(deadline_ns) > 0:
+    def is_true() -> bool:
         with contextlib.suppress(Unavailable, Unknown):
-            if condition():
-                return
-        threading.Event().wait(0.02)
-    raise AssertionError(f"{what} did not come about within {within_ms:.0f} ms")
+            return condition()
+        return False
+
+    processes.wait_until(is_true, what, within_ms / 1000)
 
 
 def test_quick_start_of_the_readme(cluster: LocalCluster) -> None:

@@ -16,6 +16,7 @@ import pytest
 from bench.harness.cluster import ROOT, LocalCluster
 from bench.harness.nodes import StandaloneCluster
 from tests.processes import PATIENCE_S, wait_until
+from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
 from vaultdb.net import tokens
 from vaultdb.versions import NEWEST
@@ -136,8 +137,8 @@ def test_new_machines_are_added_while_the_old_one_keeps_running(
         assert cluster.get(2, "k") == "v"
 
 
-def test_release_0_2_0_is_upgraded(is_secure: bool, tmp_path: Path) -> None:
-    with MixedNodes(NODES, check_out(Path("3e3d948"), tmp_path), is_secure=is_secure) as cluster:
+def test_release_0_2_0_is_upgraded(is_secure: bool) -> None:
+    with MixedNodes(NODES, check_out(HERE / "3e3d948"), is_secure=is_secure) as cluster:
         cluster.check_writes()
         cluster.replace_all(ROOT)
         wait_until(lambda: cluster.launch("cluster", "upgrade", is_checked=False).returncode == 0, "it is upgraded")

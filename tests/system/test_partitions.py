@@ -16,7 +16,7 @@ from bench.load.steady import Writer, running
 from tests.processes import PATIENCE_S
 from tests.system.test_five_nodes import wait_until
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
+from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -70,7 +70,7 @@ class ReadersAt:
             assert not thread.is_alive(), "a read did not end within 20 s"
 
     def _read(self) -> None:
-        while not self._done.is_set():
+        while not self._done.wait(0.01):
             begun_ns = monotonic_ns()
             try:
                 self.seen.append((begun_ns, self._cluster.get(self._node, self._key)))
@@ -101,7 +101,7 @@ def write_through(cluster: StandaloneCluster, node: int, key: str, value: str) -
 
     try:
         wait_until(is_written, f"a write through node{node}")
-    except AssertionError as error:
+    except pytest.fail.Exception as error:
         error.add_note(f"last answer: {last}")
         for observer in range(cluster.nodes):
             with contextlib.suppress(Unavailable, Unknown):
@@ -116,6 +116,7 @@ def is_stable(cluster: StandaloneCluster, quorum: list[int]) -> bool:
     while ms_until(end_ns) > 0:
         if any(cluster.put(node, "calm", "yes").status != 200 for node in quorum):
             return False
+        sleep_ms(100)
     return bool(cluster.status(cluster.leader(among=quorum))["term"] == term)
 
 

@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -83,16 +84,20 @@ class Site(StandaloneCluster):
     def attempt(self, host: int, *arguments: str, token: str = "host") -> subprocess.CompletedProcess[str]:
         """Run a command on a host, and return its result. The host's node is started if the command asks for that."""
         print(f"  host{host}, {token} token: vaultdb {shlex.join(arguments)}", flush=True)
-        command = ["timeout", str(_COMMAND_TIMEOUT_S), *self.command(*arguments)]
+        command = self.command(*arguments)
         output = ""
         with subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             env=self._environment(host, token),
         ) as process:  # fmt: skip
+            timeout = threading.Timer(_COMMAND_TIMEOUT_S, process.terminate)
+            timeout.daemon = True
+            timeout.start()
             for line in process.stdout or ():
                 output += line
                 if "start it now" in line:
                     self.run(host)
+        timeout.cancel()
         expect("Traceback" not in output, output)
         if process.returncode:
             print(f"    {output.strip().rpartition(os.linesep)[2]}", flush=True)
