@@ -227,6 +227,9 @@ def _import_programs() -> None:
     if sys.path[0] == str(ROOT):
         importlib.import_module("requirements.environment")
         importlib.import_module("tests.processes")
+        # Each poll costs a starting node some milliseconds, and three times as many with TLS.
+        _replace("vaultdb.cluster.launcher.runner:_START_POLL_MS", 150)
+        _replace("vaultdb.cluster.launcher.node_control:_POLL_MS", 150)
     _shorten_starts()
     gc.freeze()
     gc.enable()
@@ -249,6 +252,12 @@ def _shorten_starts() -> None:
         server.start_scripts = lambda _: asyncio.sleep(0)
 
 
+def _replace(constant: str, value: object) -> None:
+    pkgutil.resolve_name(constant)  # imports the module, and fails if the constant has been renamed
+    module, name = constant.split(":")
+    setattr(sys.modules[module], name, value)
+
+
 def _become(request: dict[str, Any], streams: list[int], replies: int) -> NoReturn:
     """Turn this fork into the requested program, and exit with its exit code."""
     code = 1
@@ -264,9 +273,7 @@ def _become(request: dict[str, Any], streams: list[int], replies: int) -> NoRetu
         if failpoints := sys.modules.get("vaultdb.runtime.failpoints"):
             importlib.reload(failpoints)  # it reads the environment when it is imported
         for constant, value in request.get("constants", {}).items():
-            pkgutil.resolve_name(constant)  # fails if it has been renamed
-            module, name = constant.split(":")
-            setattr(sys.modules[module], name, value)
+            _replace(constant, value)
         setproctitle.setproctitle(" ".join([sys.executable, *request["arguments"]]).encode(errors="replace").decode())
         _write_number(replies, os.getpid())
         os.closerange(3, os.sysconf("SC_OPEN_MAX"))

@@ -23,6 +23,8 @@ PATIENT_SETTINGS = {
 
 
 class PatientCluster(LocalCluster):
+    digest_poll_ms = 200  # Each request reads all data, and a node may need seconds to catch up.
+
     def __init__(self, nodes: int, *, settings: dict[str, str] | None = None, **options: Any) -> None:
         super().__init__(nodes, settings=PATIENT_SETTINGS | (settings or {}), **options)
 

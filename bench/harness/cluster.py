@@ -190,6 +190,8 @@ class Cluster(ABC):
 class LocalCluster(Cluster):
     """A VaultDB cluster on loopback, run by the launcher. It owns a temporary data directory, which `close` deletes."""
 
+    digest_poll_ms = _POLL_MS
+
     def __init__(
         self,
         nodes: int = 5,
@@ -381,7 +383,7 @@ class LocalCluster(Cluster):
                 found = [self.request(node, "GET", "/digest").json for node in queried]
                 if len({(one["applied_index"], one["digest"]) for one in found}) == 1:
                     return found[0]
-            sleep_ms(_POLL_MS)
+            sleep_ms(self.digest_poll_ms)
         raise TimeoutError(f"the nodes' digests differ after {within_ms} ms: {found}")
 
     def differing_states(self, *, among: Sequence[int] | None = None) -> list[str]:

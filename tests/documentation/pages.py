@@ -7,6 +7,7 @@ import re
 import subprocess
 import tokenize
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -104,6 +105,7 @@ def code_in_text(page: str) -> set[str]:
     return {" ".join(code.split()) for code in re.findall(r"`([^`]+)`", prose(page))}
 
 
+@cache
 def is_whole(text: str) -> bool:
     """Return whether `text` is a complete shell command, which needs no continuation line."""
     here = _HERE.search(text)

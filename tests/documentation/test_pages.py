@@ -11,8 +11,8 @@ import re
 import shlex
 import subprocess
 import tomllib
+from functools import cache
 from importlib.util import find_spec
-from pathlib import PurePosixPath
 from posixpath import normpath
 from typing import get_type_hints
 
@@ -150,13 +150,12 @@ def test_every_mentioned_file_exists() -> None:
     """A file may be named by its path in the project or in vaultdb/, or by its name alone if the text gives the
     folder.
     """
-    every = [path.relative_to(PROJECT) for path in PROJECT.glob("*/**/*.py")] + [
-        path.relative_to(PROJECT) for path in PROJECT.glob("*.py")
-    ]
+    folders = [folder for folder in PROJECT.glob("[!.]*") if folder.name != "build"]
+    every = [*map(str, PROJECT.glob("*.py")), *(str(path) for folder in folders for path in folder.rglob("*.py"))]
     for page in PAGES:
         for text in code_in_text(page):
             if re.fullmatch(r"[\w./-]+\.py", text):
-                assert any(PurePosixPath(path).match(text) for path in every), f"{page}: {text}"
+                assert any(path.endswith(f"/{normpath(text)}") for path in every), f"{page}: {text}"
             elif re.fullmatch(r"(vaultdb|tests|bench|config|examples|packaging|monitor|docs)/[\w./-]*", text):
                 assert (PROJECT / text).exists(), f"{page}: {text}"
 
@@ -166,11 +165,12 @@ def test_every_step_in_the_architecture_exists() -> None:
     text = " ".join((PROJECT / "ARCHITECTURE.md").read_text(encoding="utf-8").split())
     file = ""
     steps = 0
+    parse = cache(ast.parse)
     for path, owner, method in re.findall(r"`([\w/]+\.py)`|`([A-Z]\w+)\.(\w+)`", text):
         if path:
             file = path
             continue
-        classes = ast.parse((PROJECT / "vaultdb" / file).read_text(encoding="utf-8")).body
+        classes = parse(text_of(f"vaultdb/{file}")).body
         body = next((part.body for part in classes if isinstance(part, ast.ClassDef) and part.name == owner), [])
         names = [part.name for part in body if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)]
         assert method in names, f"ARCHITECTURE.md: {file}: {owner}.{method}"

@@ -37,7 +37,8 @@ def numbers_in(module: Path) -> set[int]:
     and in the phrase "format version N" in the first paragraph of the module's docstring.
     """
     source = module.read_text(encoding="utf-8")
-    if not any(word in source for word in ("VERSION", "FORMATS_READ", _FIELD)):  # Parsing every module takes seconds.
+    words = ("VERSION", "FORMATS_READ", "ormat version", f'"{_FIELD}"', f"'{_FIELD}'")
+    if not any(word in source for word in words):  # Parsing every module takes seconds.
         return set()
     tree = ast.parse(source)
     found = {int(number) for number in _FORMAT_VERSION.findall((ast.get_docstring(tree) or "").partition("\n\n")[0])}

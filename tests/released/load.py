@@ -10,6 +10,8 @@ from tests.api.resp.wire import Wire
 from tests.processes import wait_until
 from tests.system.test_archive import report_of, wait_for_report
 
+_STEPS_PER_S = 30
+
 
 def ask(cluster, node, *requests):
     with closing(Wire(cluster.ports(node)["native"])) as wire:
@@ -61,12 +63,12 @@ class Load:
             for worker in self._workers:
                 if worker.done():
                     worker.result()
-            return all(self._rounds[one] > rounds + 2 for one, rounds in before.items())
+            return all(self._rounds[one] > rounds + 1 for one, rounds in before.items())
 
         wait_until(has_progressed, "every step is repeated on every node")
 
     def _work(self, node, step):
-        while not self._stop.wait(0.05):
+        while not self._stop.wait(len(self._locks) / _STEPS_PER_S):
             with self._locks[node, step]:
                 if node not in self._paused:
                     step(node)

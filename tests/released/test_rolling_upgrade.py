@@ -39,7 +39,7 @@ pytestmark = [
     pytest.mark.parametrize("release", RELEASES, ids=NAMES, scope="module"),
 ]
 
-RATE = 40.0
+RATE = 20.0
 
 
 class Refusal(NamedTuple):

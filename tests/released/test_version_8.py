@@ -104,40 +104,55 @@ def blocked(cluster, node, pusher):
         assert wire.receive() == [b"rare", b"job"]
 
 
-def replace_all(cluster, load, program):
+def replace_all(cluster, load, program, check_node):
     """Replace the nodes, with the leader last. Only the clients of the node that is being replaced pause."""
     for node in sorted(range(cluster.nodes), key=cluster.leader().__eq__):
         with blocked(cluster, (node + 1) % cluster.nodes, pusher=node), load.paused(node):
             cluster.replace(node, program)
-        fill, stored, _ = ask(cluster, node, ("EVAL", FILL, 1, "large"), ("EXISTS", "large1"), ("SET", "user", JSON))
-        assert (type(fill), stored) == (str, 0), "release 0.5.0 could not apply a transaction of this size"
+        check_node(cluster, node)
         load.wait_for_progress()
         with load.paused(*range(cluster.nodes)):
             cluster.digests()
+
+
+@contextmanager
+def upgraded_under_load(queues, older, archive, check_node, *steps):
+    """Replace all nodes, go back, replace them again, and switch the formats. The load continues during the block.
+
+    `check_node` is called after each replacement. A backlog of jobs is left in the queues and in the archive.
+    """
+    cluster = queues.cluster
+    queues.call(0, "XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")
+    with Load(cluster, queues.enqueue, *queues.consumers, *steps) as load:
+        with archiving(cluster, older, archive):
+            wait_for_report(cluster, "check_ms")
+            replace_all(cluster, load, ROOT, check_node)
+        with archiving(cluster, ROOT, archive):
+            replace_all(cluster, load, older, check_node)
+        with archiving(cluster, older, archive):
+            replace_all(cluster, load, ROOT, check_node)
+        with archiving(cluster, ROOT, archive):
+            with blocked(cluster, 0, pusher=1):
+                state.upgrade(cluster)
+            yield
+            load.wait_for_progress()
+            load.stop()
+            queues.check_that_each_job_is_done_once()
+            queues.enqueued += ask(cluster, 0, *[("EVAL", ENQUEUE, 4, "last", *QUEUES)] * BACKLOG)
+    cluster.digests()
+
+
+def check_old_limit(cluster, node):
+    fill, stored, _ = ask(cluster, node, ("EVAL", FILL, 1, "large"), ("EXISTS", "large1"), ("SET", "user", JSON))
+    assert (type(fill), stored) == (str, 0), "release 0.5.0 could not apply a transaction of this size"
 
 
 def test_queues_scripts_and_the_archive_survive_an_upgrade_and_a_downgrade(tmp_path):
     older, archive = check_out(HERE / "4954ad4a"), tmp_path / "archive"
     with MixedNodes(3, older) as cluster:
         queues = Queues(cluster)
-        queues.call(0, "XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")
-        with Load(cluster, queues.enqueue, *queues.consumers) as load:
-            with archiving(cluster, older, archive):
-                wait_for_report(cluster, "check_ms")
-                replace_all(cluster, load, ROOT)
-            with archiving(cluster, ROOT, archive):
-                replace_all(cluster, load, older)
-            with archiving(cluster, older, archive):
-                replace_all(cluster, load, ROOT)
-            with archiving(cluster, ROOT, archive):
-                with blocked(cluster, 0, pusher=1):
-                    state.upgrade(cluster)
-                assert ask(cluster, 2, ("EVAL", FILL, 1, "large"), ("SET", "marked", JSON)) == [1, b"OK"]
-                load.wait_for_progress()
-                load.stop()
-                queues.check_that_each_job_is_done_once()
-                queues.enqueued += ask(cluster, 0, *[("EVAL", ENQUEUE, 4, "last", *QUEUES)] * BACKLOG)
-        cluster.digests()
+        with upgraded_under_load(queues, older, archive, check_old_limit):
+            assert ask(cluster, 2, ("EVAL", FILL, 1, "large"), ("SET", "marked", JSON)) == [1, b"OK"]
 
     queues.cluster = restored = PatientCluster(1)
     restored.launch("restore", str(archive))

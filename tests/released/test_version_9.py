@@ -1,15 +1,22 @@
-"""Nodes of release 0.6.0 and of this one keep the same state until the cluster switches to commands 9."""
+"""A cluster of release 0.6.0 is upgraded under load. Until it switches to version 9 of the commands, old and new nodes
+keep the same state, and each node can go back.
+"""
 
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from bench.harness.cluster import ROOT
 from tests.api.resp.wire import Wire
+from tests.patient import PatientCluster
+from tests.processes import wait_until
 from tests.released import state
 from tests.released.load import ask
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
+from tests.released.test_version_7 import client_of
+from tests.released.test_version_8 import Queues, upgraded_under_load
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -34,3 +41,33 @@ def test_internal_records_leave_the_history_only_after_the_switch():
             cluster.replace(node, ROOT)
         state.upgrade(cluster)
         assert revisions_used(cluster, b"upgraded") == 0
+
+
+def read_last_job(queues, node):
+    """Reads over both protocols must show every job that was acknowledged before."""
+    acknowledged = max(queues.enqueued, default=0)
+    assert int(queues.cluster.get(node, "last") or 0) >= acknowledged
+    assert queues.call(node, "XLEN", "stream") >= acknowledged
+
+
+def check_subscription(cluster, node):
+    """A new subscriber on this node receives what the next node publishes."""
+    with closing(Wire(cluster.ports(node)["native"])) as wire:
+        wire.ask("SUBSCRIBE", "news")
+        assert ask(cluster, (node + 1) % cluster.nodes, ("PUBLISH", "news", "text")) == [0]  # counts local ones
+        assert wire.receive() == [b"message", b"news", b"text"]
+        wire.ask("UNSUBSCRIBE")
+
+
+def test_readers_queues_and_the_archive_survive_an_upgrade_and_a_downgrade(tmp_path):
+    older, archive = check_out(HERE / "b81f62f7"), tmp_path / "archive"
+    with MixedNodes(3, older) as cluster, client_of(cluster) as client, client.mirror("last") as mirror:
+        queues = Queues(cluster)
+        with upgraded_under_load(queues, older, archive, check_subscription, partial(read_last_job, queues)):
+            check_subscription(cluster, 0)
+        wait_until(lambda: mirror.snapshot().values == {"last": str(len(queues.enqueued))}, "the mirror is current")
+
+    queues.cluster = restored = PatientCluster(1)
+    restored.launch("restore", str(archive))
+    with restored:
+        queues.check_that_each_job_is_done_once()

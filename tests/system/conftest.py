@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests import fork_server
 from tests.monitor.browser import browser, watched_page
 
 __all__ = ["browser", "cluster", "fresh_cluster", "is_secure", "watched_page"]
@@ -22,6 +26,18 @@ REQUEST_TIMEOUT_MS = 600_000
 def is_secure(request: pytest.FixtureRequest) -> bool:
     """Runs a test twice: on a plain cluster and, as a long test, on a cluster with encryption and tokens."""
     return bool(request.param)
+
+
+def secure_in_ci(test: Any) -> Any:
+    """Leave a long test's plain run to `make test-release`. Use it if the secure run makes all the same checks."""
+    kinds = [pytest.param(False, id="plain", marks=pytest.mark.release), pytest.param(True, id="secure")]
+    return pytest.mark.parametrize("is_secure", kinds, indirect=True)(test)
+
+
+def short_start_wait() -> AbstractContextManager[object]:
+    """Return a context in which `start` and `restart` give up sooner, for nodes that are not expected to serve."""
+    names = (f"vaultdb.cluster.launcher.{module}:START_DEADLINE_MS" for module in ("runner", "node_control"))
+    return patch.dict(fork_server.CONSTANTS, dict.fromkeys(names, 3_000))
 
 
 @pytest.fixture(scope="module")

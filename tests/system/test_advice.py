@@ -20,6 +20,7 @@ from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests import fork_server
 from tests.monitor.alerts.receivers import WebReceiver
 from tests.processes import PATIENCE_S, wait_until
+from tests.system.conftest import secure_in_ci
 from vaultdb import __version__, config
 from vaultdb.cluster import health
 from vaultdb.cluster.provisioning.authority import CertificateAuthority
@@ -115,10 +116,10 @@ def sites(*, is_secure: bool) -> Iterator[Site]:
         site.close()
 
 
-@pytest.fixture(params=["plain", pytest.param("secure", marks=pytest.mark.long)])
-def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+@pytest.fixture
+def site(is_secure: bool) -> Iterator[Site]:
     """A site that has not been started yet."""
-    yield from sites(is_secure=request.param == "secure")
+    yield from sites(is_secure=is_secure)
 
 
 @pytest.fixture
@@ -163,6 +164,7 @@ def test_advice_under_a_launcher(site: Site) -> None:
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_advice_without_a_launcher(site: Site) -> None:
     for node in range(3):
         site.spawn(site.command("node", "--id", str(node)))
@@ -187,6 +189,7 @@ def test_advice_without_a_launcher(site: Site) -> None:
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_node_that_joined_is_not_left_to_the_launcher(site: Site) -> None:
     site.start()
     if site.token:

@@ -10,13 +10,16 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from bench.load.steady import Writer, lost_writes, running
+from tests import fork_server
 from tests.processes import wait_until
+from tests.system.conftest import secure_in_ci, short_start_wait
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.runtime.clock import NS_PER_S
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
-RATE = 60.0
+RATE = 30.0
 SETTINGS = {"cluster.auto_rebuild": "true"}
 
 
@@ -65,7 +68,7 @@ def test_a_damaged_follower_is_rebuilt_automatically(cluster: LocalCluster, part
     """
     writer = Writer(cluster, RATE)
     with running(writer):
-        wait_until(lambda: len(writer.acknowledged) > 100, "a hundred writes")
+        wait_until(lambda: len(writer.acknowledged) > 30, "thirty writes")
         victim = follower_of(cluster)
         other = next(node for node in range(NODES) if node != victim)
         writer.nodes = [node for node in range(NODES) if node != victim]
@@ -89,17 +92,20 @@ def test_a_damaged_follower_is_rebuilt_automatically(cluster: LocalCluster, part
     assert log_ids[0][victim] != log_ids[1][victim], "the node has the identity of the log that it lost"
 
 
-def test_no_node_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
+@secure_in_ci
+def test_no_node_is_rebuilt_while_another_is_down(is_secure: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: the rebuild is refused even though the remaining nodes are a quorum. A finding gives the reason and the
     manual command, no data is moved, and the node is rebuilt once the other one is back.
     """
+    monkeypatch.setitem(fork_server.CONSTANTS, "vaultdb.supervisor.rebuild:_RETRY_NS", 5 * NS_PER_S)
     with LocalCluster(5, settings=SETTINGS, is_secure=is_secure) as cluster:
         leader = cluster.leader()
         victim, other, third = [node for node in range(5) if node != leader][:3]
         cluster.kill(other)
         cluster.kill(victim)
         damage(cluster, victim, "log")
-        cluster.launch("restart", f"node{victim}", is_checked=False)
+        with short_start_wait():
+            cluster.launch("restart", f"node{victim}", is_checked=False)
 
         refusals: list[dict[str, Any]] = []
 

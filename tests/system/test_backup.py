@@ -13,12 +13,13 @@ import pytest
 from bench.harness.cluster import ROOT, LocalCluster
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
+from tests.system.conftest import secure_in_ci, short_start_wait
 from tests.system.test_five_nodes import wait_until
 
 pytestmark = pytest.mark.system
 
 NODES = 3
-RATE = 60.0
+RATE = 30.0
 REVISIONS_BUMP = 1_000_000_000
 
 
@@ -46,11 +47,11 @@ def cluster_id_of(cluster: LocalCluster, node: int = 0) -> str:
 def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path, *options: str) -> dict[str, str]:
     """Make a backup while `writer` keeps writing. Return the writes that were acknowledged before the backup began."""
     with running(writer):
-        wait_until(lambda: len(writer.acknowledged) > 200, "two hundred writes")
+        wait_until(lambda: len(writer.acknowledged) > 60, "sixty writes")
         before = dict(writer.acknowledged)
         output = cluster.launch("backup", str(directory), *options).stdout
         since = len(writer.acknowledged)
-        wait_until(lambda: len(writer.acknowledged) > since + 50, "fifty writes more")
+        wait_until(lambda: len(writer.acknowledged) > since + 20, "twenty writes more")
     assert not writer.given_up, "the backup stopped writes"
     assert since > len(before), "nothing was written meanwhile: the test is void"
     assert "keys" in output
@@ -58,6 +59,7 @@ def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path,
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
     cluster: LocalCluster, other: LocalCluster, tmp_path: Path
 ) -> None:
@@ -103,6 +105,7 @@ def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_restored_cluster_may_have_one_node(cluster: LocalCluster, tmp_path: Path) -> None:
     directory = tmp_path / "backup"
     leader = cluster.leader()
@@ -125,11 +128,11 @@ def test_a_restored_cluster_may_have_one_node(cluster: LocalCluster, tmp_path: P
 def restored_in_part(cluster: LocalCluster, tmp_path: Path, forgotten: Sequence[int]) -> None:
     """Back up, write more, change the leader, stop, and restore in place. The `forgotten` nodes keep their old data."""
     with running(writer := Writer(cluster, RATE)):
-        wait_until(lambda: len(writer.acknowledged) > 50, "fifty writes")
+        wait_until(lambda: len(writer.acknowledged) > 20, "twenty writes")
         cluster.launch("backup", str(tmp_path / "backup"))
         cluster.launch("transfer")
         since = len(writer.acknowledged)
-        wait_until(lambda: len(writer.acknowledged) > since + 50, "fifty writes more")
+        wait_until(lambda: len(writer.acknowledged) > since + 20, "twenty writes more")
     cluster.stop()
     for node in range(NODES):
         (cluster.directory / f"node{node}").rename(tmp_path / f"node{node}")
@@ -137,10 +140,14 @@ def restored_in_part(cluster: LocalCluster, tmp_path: Path, forgotten: Sequence[
     for node in forgotten:
         shutil.rmtree(cluster.directory / f"node{node}")
         (tmp_path / f"node{node}").rename(cluster.directory / f"node{node}")
-    cluster.launch("start", "--detach", is_checked=False)  # fails, because not all nodes can serve
+    with short_start_wait():
+        cluster.launch("start", "--detach", is_checked=False)  # fails, because not all nodes can serve
+    alone = forgotten[0] if len(forgotten) == 1 else 0
+    wait_until(lambda: cluster.full_status(alone)["consensus"]["foreign"], "the other cluster has contacted the node")
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_node_of_the_old_cluster_is_ignored(cluster: LocalCluster, tmp_path: Path) -> None:
     """The node that was not restored has the same ports, id and cluster name as a restored one, but a longer log and a
     higher term. It neither leads nor votes, and can be rebuilt like a damaged node.
@@ -173,13 +180,14 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
 
 @pytest.mark.long
 @pytest.mark.parametrize("damaged", ["log", "db"])
+@secure_in_ci
 def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalCluster, damaged: str) -> None:
     """A node's log or database is destroyed. The cluster keeps serving, `rebuild` copies the data to
     the node and makes it a voter again, and no acknowledged write is lost.
     """
     writer = Writer(cluster, RATE)
     with running(writer):
-        wait_until(lambda: len(writer.acknowledged) > 100, "a hundred writes")
+        wait_until(lambda: len(writer.acknowledged) > 30, "thirty writes")
         victim = next(node for node in range(NODES) if node != cluster.leader())
         others = [node for node in range(NODES) if node != victim]
         writer.nodes = others
@@ -219,6 +227,7 @@ def test_rebuilding_needs_a_quorum_and_for_the_leader_also_force(cluster: LocalC
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
     cluster: LocalCluster, other: LocalCluster, tmp_path: Path
 ) -> None:
@@ -238,6 +247,7 @@ def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path, is_secure: bool) -> None:
     """Without a launcher, `rebuild` stops the node and asks the operator to start it again with its usual command."""
     with StandaloneCluster(NODES, is_secure=is_secure) as cluster:

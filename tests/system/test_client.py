@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -70,32 +71,43 @@ def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["http", "native"])
+@pytest.mark.parametrize(("at_least", "share"), [(500, 0.2), pytest.param(20_000, 0.05, marks=pytest.mark.release)])
 @pytest.mark.timeout(1_500)
-def test_twenty_thousand_increments_while_leaders_die_one_after_the_other(cluster: LocalCluster, way: str) -> None:
+def test_increments_are_exact_while_leaders_die_one_after_the_other(
+    cluster: LocalCluster, way: str, at_least: int, share: float
+) -> None:
+    key, over = f"many/{way}/{at_least}", threading.Event()
     with (
-        losing(cluster, way, 0.05) as (nodes, droppers),
+        losing(cluster, way, share) as (nodes, droppers),
         ThreadPoolExecutor(THREADS) as pool,
         Client(nodes, timeout_s=PATIENCE_S) as client,
     ):
         if way == "native":
             know_ports(client)  # if its own attempt timed out, the client would use only HTTP for the whole test
 
+        sums: list[object] = []
+
         def count() -> None:
-            for _ in range(20_000 // THREADS):
-                client.increment(f"many/{way}")
+            while not over.is_set():
+                sums.append(client.increment(key))
 
         counting = [pool.submit(count) for _ in range(THREADS)]
         kills = 0
-        while not all(one.done() for one in counting):
-            with leader_killed(cluster):
-                kills += 1
+        try:
+            while kills < 3 or len(sums) < at_least or sum(dropper.dropped for dropper in droppers) <= 100:
+                with leader_killed(cluster):
+                    kills += 1
+                if any(one.done() for one in counting):
+                    break
+        finally:
+            over.set()
         for one in counting:
             one.result()
-        assert client.get(f"many/{way}") == b"20000"
-        assert kills > 1, VOID
-        assert sum(dropper.dropped for dropper in droppers) > 100, VOID
+        assert client.get(key) == b"%d" % len(sums)
+        assert set(sums) == set(range(1, len(sums) + 1))
 
 
+@pytest.mark.long
 def test_tasks_count_exactly_too(cluster: LocalCluster) -> None:
     async def count() -> None:
         async with AsyncClient(addresses(cluster), timeout_s=PATIENCE_S) as client:
@@ -106,6 +118,7 @@ def test_tasks_count_exactly_too(cluster: LocalCluster) -> None:
         asyncio.run(count())
 
 
+@pytest.mark.long
 def test_a_watch_misses_nothing_while_the_leader_is_killed(cluster: LocalCluster) -> None:
     client = Client(addresses(cluster), timeout_s=PATIENCE_S)
     with client.watch("ticks/") as changes, client.mirror("ticks/") as mirror, leader_killed(cluster) as over:

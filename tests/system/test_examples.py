@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any
 
 import pytest
@@ -379,6 +379,7 @@ def test_positions_agree_with_their_fills_and_never_pass_the_limit(cluster: Loca
             account = auditor.audit()
             assert account.positions == account.fills
             audits += 1
+            wait(bookers, timeout=0.05 if audits > 3 else 0)
         assert sum(one.result() for one in bookers) > 0, "nothing was refused: the limit was not tried"
         assert sum(dropper.dropped for dropper in droppers) > 20, VOID
     assert audits > 3

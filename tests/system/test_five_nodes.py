@@ -127,6 +127,7 @@ def test_the_leader_is_killed_under_load(cluster: LocalCluster) -> None:
     running.assert_nothing_lost([leader, *others])
 
 
+@pytest.mark.long
 def test_a_follower_is_killed_under_load(cluster: LocalCluster) -> None:
     leader = cluster.leader()
     follower = (leader + 1) % 5
@@ -142,9 +143,9 @@ def test_a_follower_is_killed_under_load(cluster: LocalCluster) -> None:
 @pytest.mark.parametrize(
     ("role", "process"),
     [
-        ("leader", "consensus"),
         ("follower", "storage"),
-        ("follower", "api"),
+        pytest.param("leader", "consensus", marks=pytest.mark.long),
+        pytest.param("follower", "api", marks=pytest.mark.long),
         pytest.param("leader", "storage", marks=pytest.mark.long),
         pytest.param("leader", "api", marks=pytest.mark.long),
         pytest.param("follower", "consensus", marks=pytest.mark.long),
@@ -167,6 +168,7 @@ def test_one_process_is_killed_under_load(cluster: LocalCluster, role: str, proc
     running.assert_nothing_lost([node, (node + 1) % 5])
 
 
+@pytest.mark.long
 def test_all_nodes_are_killed_at_once_and_restarted(cluster: LocalCluster) -> None:
     """After kill -9 of all twenty processes, the data that RocksDB had not flushed is recovered from the log."""
     with load(cluster) as running:
@@ -180,6 +182,7 @@ def test_all_nodes_are_killed_at_once_and_restarted(cluster: LocalCluster) -> No
     running.assert_nothing_lost([0, 1, 2, 3, 4])
 
 
+@pytest.mark.long
 def test_a_clean_stop_and_start_keeps_everything(cluster: LocalCluster) -> None:
     assert cluster.put(0, "kept", "yes").status == 200
     cluster.stop()
@@ -188,6 +191,7 @@ def test_a_clean_stop_and_start_keeps_everything(cluster: LocalCluster) -> None:
     assert cluster.get(4, "kept") == "yes"
 
 
+@pytest.mark.long
 def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -> None:
     """The cluster degrades gracefully and recovers. A 503 has a Retry-After header, and arrives long before the
     timeout.
@@ -209,12 +213,18 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
     wait_until(  # A leader that has not noticed the loss yet would accept the write.
         lambda: all(cluster.full_status(node)["role"] != "leader" for node in left), "the leader steps down"
     )
-    for node in left:
-        for method, path, body in (("PUT", "/key/k", b"never"), ("GET", "/key/k", None), ("DELETE", "/key/k", None)):
-            reply = cluster.request(node, method, path, body, timeout_s=PATIENCE_S)
+    with ThreadPoolExecutor(6) as pool:
+        requests = [
+            pool.submit(cluster.request, node, method, "/key/k", body, timeout_s=PATIENCE_S)
+            for node in left
+            for method, body in (("PUT", b"never"), ("GET", None), ("DELETE", None))
+        ]
+        for request in requests:
+            reply = request.result()
             assert reply.status == 503, reply
             assert int(reply.headers["retry-after"]) >= 1
             assert reply.json["outcome"] == "rejected"
+    for node in left:
         assert cluster.get(node, "k", "stale") == last
         assert cluster.request(node, "GET", "/health/ready").status == 503
         assert cluster.request(node, "GET", "/health/live").status == 200
@@ -230,6 +240,7 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
     assert {cluster.get(node, "k") for node in range(5)} == {"after"}
 
 
+@pytest.mark.long
 def test_a_paused_leader_serves_no_stale_read_when_it_resumes(cluster: LocalCluster) -> None:
     """The leader is stopped with SIGSTOP until another is elected, while reads wait on it.
 

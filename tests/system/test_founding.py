@@ -11,6 +11,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from bench.harness.nodes import StandaloneCluster
 from tests.processes import wait_until
+from tests.system.conftest import secure_in_ci
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -85,6 +86,7 @@ def test_two_clusters_with_the_same_name_are_reported_and_can_be_made_one(five: 
     assert [five.get(node, "which") for node in range(3)] == ["first"] * 3
 
 
+@secure_in_ci
 def test_new_nodes_are_not_started_without_those_that_have_the_data(five: LocalCluster) -> None:
     """The configuration's order decides which node is first. A cluster without keys still counts as a cluster."""
     start(five, 1)
@@ -133,6 +135,7 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
         cluster.close()
 
 
+@secure_in_ci
 def test_no_cluster_is_founded_while_a_silent_node_accepts_connections(is_secure: bool) -> None:
     """The listener stands for a frozen node, which may have data. Once it is gone, the timeout applies."""
     cluster = StandaloneCluster(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)

@@ -89,38 +89,37 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: HostCluster
         assert ports == {node: shared.ports(node)["peer"] for node in range(shared.nodes)}
 
 
-def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
+def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it(shared: HostCluster) -> None:
     """Planted bug: the node exits as if its port were taken, and is therefore not restarted."""
-    with HostCluster(3) as cluster:
-        cluster.stop()
-        cluster.clear_etc_hosts()
-        for node in range(cluster.nodes):
-            cluster.run(node)
-        for node in range(cluster.nodes):
-            wait_until(
-                partial(has_logged, cluster, node, "waiting for the listen address"), f"a line of node{node}", LONG_MS
-            )
-        for node in range(cluster.nodes):
-            cluster.write_etc_hosts(node)
-        cluster.wait_until_up(range(cluster.nodes))
-        wait_until(partial(is_written, cluster, 0), "a write", LONG_MS)
+    shared.stop()
+    shared.clear_etc_hosts()
+    for node in range(shared.nodes):
+        shared.run(node)
+    for node in range(shared.nodes):
+        wait_until(
+            partial(has_logged, shared, node, "waiting for the listen address"), f"a line of node{node}", LONG_MS
+        )
+    for node in range(shared.nodes):
+        shared.write_etc_hosts(node)
+    shared.wait_until_up(range(shared.nodes))
+    wait_until(partial(is_written, shared, 0), "a write", LONG_MS)
 
 
-def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere() -> None:
+def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere(shared: HostCluster) -> None:
     """Debian's /etc/hosts maps the host's own name to 127.0.1.1.
 
     Planted bug: the node listens on an address that no peer can reach, and reports that it is serving.
     """
-    with HostCluster(3) as cluster:
-        cluster.terminate(0)
-        cluster.write_etc_hosts(0, vault0="127.0.1.1")
-        with pytest.raises(Unavailable, match="set `listen`"):
-            cluster.restart(0)
-        text = cluster.config_of(0).read_text(encoding="utf-8")
-        listening = text.replace('name = "node0"', 'name = "node0"\nlisten = "0.0.0.0"')
-        cluster.config_of(0).write_text(listening, encoding="utf-8")
-        cluster.restart(0)
-        wait_until(partial(is_written, cluster, 0), "a write through node0", LONG_MS)
+    shared.terminate(0)
+    shared.write_etc_hosts(0, vault0="127.0.1.1")
+    with pytest.raises(Unavailable, match="set `listen`"):
+        shared.restart(0)
+    text = shared.config_of(0).read_text(encoding="utf-8")
+    listening = text.replace('name = "node0"', 'name = "node0"\nlisten = "0.0.0.0"')
+    shared.config_of(0).write_text(listening, encoding="utf-8")
+    shared.restart(0)
+    wait_until(partial(is_written, shared, 0), "a write through node0", LONG_MS)
+    shared.write_etc_hosts(0)
 
 
 def leads(cluster: HostCluster, node: int) -> bool:

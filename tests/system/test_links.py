@@ -6,10 +6,12 @@ import pytest
 
 from bench.harness.nodes import StandaloneCluster
 from tests.processes import PATIENCE_S, wait_until
+from tests.system.conftest import secure_in_ci
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
+@secure_in_ci
 def test_a_broken_link_is_shown_and_keeps_leadership_and_votes_where_they_work(is_secure: bool) -> None:
     with StandaloneCluster(3, is_relayed=True, is_secure=is_secure) as cluster:
 

@@ -10,6 +10,7 @@ import pytest
 from bench.faults.membership import FOUNDERS, NODES, Administrator, grow, hand_over, shrink, stop_cleanly
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
+from tests.system.conftest import secure_in_ci
 from tests.system.test_five_nodes import wait_until
 from vaultdb.runtime.clock import monotonic_ns, sleep_ms
 
@@ -38,6 +39,7 @@ def assert_nothing_lost(admin: Administrator) -> None:
     admin.cluster.digests(among=admin.active_nodes)
 
 
+@secure_in_ci
 def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administrator) -> None:
     """The new nodes join as learners and are promoted together in a joint change. The leader is one of the two removed
     nodes. No write is lost, the joint configuration ends, and the removed nodes keep running without causing elections.
@@ -56,6 +58,7 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administ
     assert_nothing_lost(admin)
 
 
+@secure_in_ci
 def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> None:
     """The learner has never connected, so it has not caught up. The response is 409 with an
     explanation.
@@ -71,6 +74,7 @@ def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> No
     assert admin.cluster.put(0, "k", "still").status == 200
 
 
+@secure_in_ci
 def test_the_leadership_is_handed_to_each_node_under_load(three: Administrator) -> None:
     """No write fails, because writes that arrive during a transfer wait for it to finish."""
     admin = three
@@ -80,6 +84,7 @@ def test_the_leadership_is_handed_to_each_node_under_load(three: Administrator) 
     assert_nothing_lost(admin)
 
 
+@secure_in_ci
 def test_a_leader_that_is_stopped_cleanly_hands_over_first(three: Administrator) -> None:
     admin = three
     with running(admin.writer):
@@ -151,6 +156,7 @@ def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrato
     cluster.digests(among=admin.active_nodes)
 
 
+@secure_in_ci
 def test_an_old_copy_of_a_disk_does_not_vote(three: Administrator) -> None:
     """An old copy of the data directory is put back after the node has acknowledged more writes. The
     rollback is detected, and the node neither votes nor crashes in a loop.

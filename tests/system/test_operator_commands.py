@@ -18,6 +18,7 @@ from bench.harness.nodes import StandaloneCluster
 from tests.processes import PATIENCE_S, wait_until
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
+from tests.system.conftest import secure_in_ci
 from vaultdb.net import tokens
 from vaultdb.versions import NEWEST
 
@@ -137,6 +138,7 @@ def test_new_machines_are_added_while_the_old_one_keeps_running(
         assert cluster.get(2, "k") == "v"
 
 
+@secure_in_ci
 def test_release_0_2_0_is_upgraded(is_secure: bool) -> None:
     with MixedNodes(NODES, check_out(HERE / "3e3d948"), is_secure=is_secure) as cluster:
         cluster.check_writes()

@@ -8,14 +8,17 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import redis
 
 from bench.harness.cluster import ROOT, HttpReply, LocalCluster, kill_now
 from bench.harness.nodes import StandaloneCluster
+from bench.load import steady
 from bench.load.steady import Writer, lost_writes, running
 from tests.maintenance.survivors import values_in
+from tests.system.conftest import secure_in_ci
 from tests.system.test_five_nodes import wait_until
 
 pytestmark = pytest.mark.system
@@ -41,7 +44,7 @@ def last_entry(data: Path) -> tuple[int, int]:
 def kill_for_good(cluster: LocalCluster, lost: list[int], writer: Writer) -> None:
     """Kill all `lost` nodes at once while `writer` is writing."""
     pids = [cluster.pids(node) for node in lost]
-    with running(writer):
+    with patch.object(steady, "_GIVE_UP_MS", 1_000), running(writer):
         wait_until(lambda: len(writer.acknowledged) > 200, "two hundred writes")
         for node in pids:
             kill_now(node)
@@ -55,6 +58,7 @@ def cluster(is_secure: bool) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.long
+@secure_in_ci
 def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster: LocalCluster, tmp_path: Path) -> None:
     """Promise: all data of any survivor is kept, new revisions are higher, and a retried write is not executed again.
     The other survivor rejoins without its old data, and new nodes replace the lost ones.

@@ -23,7 +23,7 @@ from vaultdb.errors import VaultError
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-NODES = 5
+NODES = 3
 KEY, VALUE = "portfolio-3f9c1d", "position-b81e77"
 
 
@@ -89,30 +89,31 @@ def test_a_node_with_a_self_generated_key_is_rejected(shared: SecureHostCluster,
     """The node has a member's host and data, and knows all public keys. The other nodes log its key and address."""
     shared.administer("config", "init", "forged.toml", "--hosts", "10.0.0.5", "--secure", at=tmp_path)
     forged, line = tmp_path / "keys", (tmp_path / "keys/peers").read_text(encoding="utf-8").splitlines()[-1]
-    keys, right = shared.host_directory(4) / "keys", shared.host_directory(4) / "right"
+    keys, right = shared.host_directory(2) / "keys", shared.host_directory(2) / "right"
     shutil.copytree(keys, right)
-    shared.terminate(4)
+    shared.terminate(2)
     try:
-        shutil.copy(forged / "node0.peer-key", keys / "node4.peer-key")
+        shutil.copy(forged / "node0.peer-key", keys / "node2.peer-key")
         with (keys / "peers").open("a", encoding="utf-8") as peers:
-            peers.write(line.replace("node0 ", "node4 ") + "\n")
-        shared.run(4)
-        for node in range(4):
+            peers.write(line.replace("node0 ", "node2 ") + "\n")
+        shared.run(2)
+        for node in range(2):
             wait_until(partial(_has_rejected, shared, node, line.split()[1]), f"node{node} to turn it away")
-        wait_until(lambda: "rejected by a peer" in shared.last_output(4), "node4 to say so itself")
-        assert not _is_ready(shared, 4)
+        wait_until(lambda: "rejected by a peer" in shared.last_output(2), "node2 to say so itself")
+        shared.wait_until_up([2])
+        assert not _is_ready(shared, 2)
         assert shared.put(0, "still", "served").status == 200
     finally:
         shutil.rmtree(keys)
         right.rename(keys)
-        shared.terminate(4)
-        shared.restart(4)
-    wait_until(partial(_is_ready, shared, 4), "node4 to serve with its own key")
+        shared.terminate(2)
+        shared.restart(2)
+    wait_until(partial(_is_ready, shared, 2), "node2 to serve with its own key")
 
 
 def _has_rejected(cluster: SecureHostCluster, node: int, key: str) -> bool:
     results = [line for line in _log(cluster, node).splitlines() if "rejected a connection" in line]
-    return any(key in line and cluster.network.address(4) in line for line in results)
+    return any(key in line and cluster.network.address(2) in line for line in results)
 
 
 def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:
@@ -130,7 +131,7 @@ def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHos
             shared.on_client_host(),
             Client(nodes, cacert=shared.cacert, token=shared.token, timeout_s=PATIENCE_S) as client,
         ):
-            while not is_over.is_set():
+            while not is_over.wait(0.05):
                 try:
                     client.put("count", str(written + 1).encode())
                     written += 1

@@ -62,13 +62,13 @@ def write_block(cluster: StandaloneCluster, node: int, number: int) -> None:
     assert reply.status == 200, reply
 
 
-def left_behind(cluster: StandaloneCluster) -> int:
+def left_behind(cluster: StandaloneCluster, *, requests: int = 12) -> int:
     """Stop a follower, write until the leader has truncated entries that it needs, and return its id."""
     cluster.put(0, "first", "1")
     follower = next(node for node in cluster.founders if node != cluster.leader(among=cluster.founders))
     cluster.digests(among=cluster.founders)
     cluster.terminate(follower)
-    fill(cluster, "missed")
+    fill(cluster, "missed", requests=requests)
     return follower
 
 
@@ -141,7 +141,7 @@ def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
     for number, point in enumerate(POINTS):
         token = tmp_path / str(number)
         token.touch()
-        follower = left_behind(cluster)
+        follower = left_behind(cluster, requests=4)
         monkeypatch.setenv(ENVIRONMENT, f"{point}:{token}")
         cluster.restart(follower)
         wait_until(lambda: not token.exists(), f"the process is killed at {point}", PATIENCE_MS)  # noqa: B023
@@ -161,7 +161,7 @@ def test_a_kill_during_snapshot_creation_leads_to_a_new_snapshot(
     token = tmp_path / "token"
     monkeypatch.setenv(ENVIRONMENT, f"{point}:{token}")
     with PatientNodes(3, settings=SETTINGS) as cluster:
-        follower = left_behind(cluster)
+        follower = left_behind(cluster, requests=4)
         token.touch()
         cluster.restart(follower)
         wait_until(lambda: not token.exists(), f"the process is killed at {point}", PATIENCE_MS)

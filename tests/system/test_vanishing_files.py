@@ -10,6 +10,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster, is_alive, kill_now
 from tests.processes import wait_until
+from tests.system.conftest import secure_in_ci
 from vaultdb import config
 from vaultdb.cluster import record
 from vaultdb.supervisor.ownership import lock_holder
@@ -34,6 +35,7 @@ def wait_for_order(cluster: LocalCluster) -> None:
     wait_until(lambda: cluster.launch("get", "order", is_checked=False).stdout.strip() == "17", "the order is there")
 
 
+@secure_in_ci
 def test_a_node_stops_without_its_log_and_resumes_once_it_is_back(one: LocalCluster, data: Path) -> None:
     loaded, aside = config.load(one.config_path, data_dir=str(data)), data.with_name("aside")
     for name, is_replaced in [("", False), ("node0", True), ("node0/log/0000000000000001.log", False)]:
@@ -52,6 +54,7 @@ def test_a_node_stops_without_its_log_and_resumes_once_it_is_back(one: LocalClus
         wait_for_order(one)
 
 
+@secure_in_ci
 def test_the_supervisor_begins_no_second_log(one: LocalCluster, data: Path) -> None:
     pids = one.pids(0)
     with one.paused(0):
@@ -69,6 +72,7 @@ def test_the_launcher_founds_no_second_cluster(one: LocalCluster, data: Path) ->
     assert one.launch("put", "order", "18", "--timeout", "1", is_checked=False).returncode != 0
 
 
+@secure_in_ci
 def test_the_cluster_and_its_commands_work_without_the_other_files(one: LocalCluster, data: Path) -> None:
     pids, locks = one.pids(0), (data / "launcher.lock", data / "node0/lock")
     config.load(one.config_path, data_dir=str(data)).runtime_dir.rename(one.directory / "runtime")
