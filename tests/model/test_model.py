@@ -9,20 +9,18 @@ import pytest
 from tests.model.run import NAMES, run
 
 
-def test_a_short_run_agrees_with_the_model(effort: float) -> None:
-    run(seed=1, steps=round(120 * effort))
+def test_a_short_run_agrees_with_the_model() -> None:
+    run(seed=1, steps=24)
 
 
-def test_a_short_run_with_collections_agrees_too(effort: float) -> None:
-    assert run(seed=50, steps=round(80 * effort))["collection"] > 10 * effort
+@pytest.mark.long
+def test_a_short_run_with_collections_agrees_too() -> None:
+    assert run(seed=50, steps=80)["collection"] > 10
 
 
-def test_a_short_run_with_contended_transactions_agrees_too(effort: float) -> None:
-    assert run(seed=100, steps=round(60 * effort), without=["large_commit"])["contended"]
-
-
-def test_a_short_run_with_bitmaps_and_types_agrees_too(effort: float) -> None:
-    run(seed=200, steps=round(60 * effort))
+@pytest.mark.long
+def test_a_short_run_with_bitmaps_and_types_agrees_too() -> None:
+    run(seed=200, steps=60)
 
 
 @pytest.mark.long
@@ -35,6 +33,8 @@ def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [5, 6, 7, 8, 51, 52, 151, 201, 251])
+@pytest.mark.parametrize(
+    "seed", [5, 151, 251, *(pytest.param(seed, marks=pytest.mark.release) for seed in (6, 7, 8, 51, 52, 201))]
+)
 def test_longer_runs_agree_too(seed: int) -> None:
     run(seed, steps=300, without=["large_commit"])

@@ -41,21 +41,21 @@ pytestmark = pytest.mark.sources
 
 SEEDS = 40
 FIRST_SEEDS = {
-    "a key that is only read is not compared": 100,
+    "a key that is only read is not compared": 101,
     "a list reverses its values": 50,
     "a hash tree cuts its values": 50,
     "a delivery is not pending": 50,
     "an import drops the ttl": 50,
     "a database counts all keys": 50,
-    "a rule keeps one change too few": 6,
-    "a purge leaves the values in the history": 4,
+    "a rule keeps one change too few": 8,
+    "a purge leaves the values in the history": 9,
     "a resumed watch gets purged values": 11,
     "a list omits purged values": 3,
     "messages appear as keys": 4,
-    "messages block an export": 4,
+    "messages block an export": 5,
     "two unknown states count as equal": 3,
     "a diff forgets ttls and leases": 2,
-    "numbers are compared as text": 2,
+    "numbers are compared as text": 5,
 }
 """Seeds that are known to find a rare bug, and are tried first to save time."""
 
