@@ -165,12 +165,20 @@ def module_of(path: Path) -> str:
 FILES = {module_of(path): path for top in ("vaultdb", *OUTSIDE) for path in sources(top)}
 
 
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements at any depth. Unlike `ast.walk`, this skips expressions, which are most of the tree."""
+    for block in ("body", "orelse", "handlers", "finalbody", "cases"):
+        for statement in getattr(node, block, ()):
+            yield statement
+            yield from statements_in(statement)
+
+
 @cache
 def imports_of(path: Path) -> list[tuple[int, str]]:
     """Return each imported module with its line, including imports in functions and for type checking."""
 
     def find() -> Iterator[tuple[int, str]]:
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        for node in statements_in(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Import):
                 yield from ((node.lineno, alias.name) for alias in node.names)
             elif isinstance(node, ast.ImportFrom):

@@ -110,7 +110,7 @@ class Member:
     answers: list[ipc.ToApi] = field(default_factory=list)
     """All messages sent to the api, across restarts of the process."""
     entries: dict[int, bytes] = field(default_factory=dict)
-    """The payloads sent to storage, by index. An index must never get two different payloads."""
+    """The payloads sent to storage, in index order. An index must never get two different payloads."""
     is_up: bool = False
     reachable: set[NodeId] = field(default_factory=set)
     """The peers that this node's sockets consider to be up."""
@@ -309,7 +309,7 @@ class Member:
             now_ns = self.cluster.now_ns
             self.driver.run_once(now_ns, now_ns // NS_PER_MS + self.wall_offset_ms, now_ns + self.boot_offset_ns)
             if self.applies and self.entries:
-                applied = max(self.entries)
+                applied = next(reversed(self.entries))
                 flushed = applied if self.flushed is None else self.flushed
                 self.driver.dispatcher.on_storage(ipc.Applied(1, applied, flushed, *self.clock_and_due()))
 

@@ -212,6 +212,7 @@ def test_writes_pending_during_a_handover_are_written_by_the_next_leader(
     assert other.committed_batches() == [(leader.node.id, 0), (other.node.id, 1)]
 
 
+@pytest.mark.long
 def test_a_full_leader_without_a_successor_refuses_proposals(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The only voter with free space does not catch up.
 

@@ -297,6 +297,7 @@ def test_a_single_node_reports_a_hung_disk(tmp_path: Path) -> None:
     cluster.close()
 
 
+@pytest.mark.long
 def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluster) -> None:
     """The backlog of entries that a majority has committed but the leader has not synced is bounded too."""
     leader = cluster.elect()
@@ -372,6 +373,7 @@ def test_status_reports_since_when_a_peer_is_disconnected(cluster: Cluster) -> N
     assert away_ms() == [None]
 
 
+@pytest.mark.long
 def test_proposals_are_committed_once_despite_lost_frames_and_restarts(cluster: Cluster) -> None:
     """tests/simulation checks this more thoroughly, but cannot run with compiled modules."""
     for batch in range(1, 600):
@@ -491,7 +493,8 @@ def test_invalid_messages_from_local_processes_are_bad_requests(cluster: Cluster
         cluster.members[0].driver.dispatcher.on_storage(message)
 
 
-@pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, 1, 3, 4, 5))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.release) for seed in (4, 5))])
 def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: Path, seed: int) -> None:
     """Runs 1,500 steps with random kills, restarts and message loss, and with proposals on every node.
 

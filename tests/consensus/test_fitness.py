@@ -45,6 +45,7 @@ def led_by(cluster: Cluster) -> Member:
     return leader
 
 
+@pytest.mark.long
 def test_leadership_leaves_a_node_whose_links_lose_packets(cluster: Cluster) -> None:
     leader = cluster.elect()
     run(cluster, 20)
@@ -61,6 +62,7 @@ def test_leadership_leaves_a_node_whose_links_lose_packets(cluster: Cluster) -> 
     assert cluster.leader() is successor
 
 
+@pytest.mark.long
 def test_leadership_stays_where_all_links_lose_packets(cluster: Cluster) -> None:
     """Planted bug: transferring leadership to an equally bad node, which then does the same."""
     leader = cluster.elect()
@@ -69,6 +71,7 @@ def test_leadership_stays_where_all_links_lose_packets(cluster: Cluster) -> None
     assert cluster.leader() is leader
 
 
+@pytest.mark.long
 def test_a_bad_link_to_one_follower_is_no_reason_to_leave(cluster: Cluster) -> None:
     leader = cluster.elect()
     run(cluster, 20)
@@ -102,6 +105,7 @@ def test_leadership_does_not_flap_between_a_slow_disk_and_a_restarting_node(clus
     assert cluster.leader() is leader
 
 
+@pytest.mark.long
 def test_a_rather_slow_disk_hides_no_other_fault(cluster: Cluster) -> None:
     """Planted bug: if no other disk is clearly faster, the remaining fitness checks are skipped."""
     leader = cluster.elect()

@@ -132,6 +132,7 @@ def test_a_lost_quorum_and_a_lost_member_each_log_two_lines(tmp_path: Path) -> N
         assert len(events(lines, "a member is reachable again or was removed")) == 2
 
 
+@pytest.mark.long
 def test_each_member_logs_a_still_running_removed_node_once(tmp_path: Path) -> None:
     """Planted bug: logging a line every second for as long as the removed node runs."""
     with running(tmp_path) as (cluster, lines):

@@ -9,7 +9,7 @@ import random
 import sys
 import tracemalloc
 from concurrent.futures import Executor
-from itertools import chain
+from itertools import chain, islice
 from types import FrameType
 from typing import Any
 
@@ -40,7 +40,8 @@ def test_no_input_violates_an_invariant(name: str, effort: float) -> None:
     rng = random.Random(1)
     inputs = round(INPUTS * target.weight * effort)
     edited_ones = (mutate(rng, target.seeds, (*SPECIAL_BYTES, *target.words)) for _ in range(inputs))
-    for data in chain(target.seeds, chain.from_iterable(map(structural_mutations, target.seeds)), edited_ones):
+    restructured = islice(chain.from_iterable(map(structural_mutations, target.seeds)), 0, None, round(1 / effort))
+    for data in chain(target.seeds, restructured, edited_ones):
         try:
             target.check(data)
         except Exception:

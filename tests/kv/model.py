@@ -6,7 +6,7 @@ invisible to commands, so it leaves them out.
 
 from __future__ import annotations
 
-import copy
+import pickle
 import re
 from dataclasses import dataclass, field
 from fractions import Fraction
@@ -166,7 +166,7 @@ class Model:
 
     def _execute(self, command: Any) -> list[Any]:
         """Execute a command atomically, and return [outcome, revision, count, body]."""
-        before = copy.deepcopy(self.state)
+        before = pickle.dumps(self.state)  # This is much faster than a deep copy.
         self.state.touched = {}
         try:
             body = self._run(command)
@@ -174,7 +174,7 @@ class Model:
                 if len(self._members(name)) > limits.LEASE_KEYS_MAX:
                     raise CommandFailed("lease_full")
         except CommandFailed as failed:
-            self.state = before
+            self.state = pickle.loads(before)
             return [FAILED, self.revision, 0, failed.args[0]]
         touched = [key for key, is_written in self.state.touched.items() if is_written]
         self._record(touched, 3 if command[0] == c.LEASE_REVOKE else 0)

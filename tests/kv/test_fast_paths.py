@@ -58,7 +58,9 @@ class Client:
 
 
 @pytest.mark.repeats("seed")
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize(
+    "seed", [*range(10), *(pytest.param(seed, marks=[pytest.mark.long, pytest.mark.release]) for seed in range(10, 20))]
+)
 def test_the_session_cache_does_not_change_results(seed: int) -> None:
     """Planted bugs: the window does not advance; a sequence number is treated as new after a higher one; a use of the
     session is not stored; results remain when many are acknowledged at once; the cache survives a revert.

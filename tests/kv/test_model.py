@@ -112,6 +112,11 @@ DEDUP_KEYS = st.one_of(
 )
 REQUESTS = st.lists(st.tuples(COMMANDS | MALFORMED, DEDUP_KEYS), max_size=5)
 ELAPSED = st.sampled_from([0, 0, 0, 1, 2, 5, 13, 60, -3])
+EXAMPLES = [
+    6,
+    pytest.param(100, marks=pytest.mark.long),
+    pytest.param(200, marks=[pytest.mark.long, pytest.mark.release]),
+]
 
 SMALL_LIMITS = {
     "IDEMPOTENCY_TTL_MS": 60,
@@ -380,12 +385,12 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "BLIND_DELETES_MAX", 1)
 
 
-@pytest.mark.parametrize("examples", [6, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", EXAMPLES)
 def test_replicas_agree_with_the_model_and_each_other(examples: int) -> None:
     _run(Replicas, examples)
 
 
-@pytest.mark.parametrize("examples", [6, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", EXAMPLES)
 def test_replicas_agree_with_the_model_on_the_newest_commands(examples: int) -> None:
     _run(WithNewestCommands, examples)
 

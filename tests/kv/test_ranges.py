@@ -45,6 +45,7 @@ def test_expiry_is_a_change_but_renewals_and_internal_keys_are_not() -> None:
     assert [node.do(check(b"", b"", 1, 1), at=at)[3][0] for at in (19, 20)] == [True, False]
 
 
+@pytest.mark.long
 def test_the_largest_comparison_fits_into_an_entry() -> None:
     node = Node(in_use=NEWEST)
     node.do(c.put([(b"a%05d" % number, b"v" * 400) for number in range(c.RANGE_KEYS_MAX)]))

@@ -159,6 +159,7 @@ def existing(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
     return tmp_path / "link"
 
 
+@pytest.mark.long
 def test_an_existing_directory_is_filled_in_place(original: Path, existing: Path, config: Config) -> None:
     """The backup can then be verified and restored. `backup --local` can also write to such a directory."""
     inode, before = existing.stat().st_ino, set(os.listdir(existing))
@@ -502,6 +503,7 @@ def damage_every_file(directory: Path) -> Iterator[tuple[str, Callable[[Path], N
     yield "stranger", Path.touch
 
 
+@pytest.mark.long
 def test_every_damaged_file_is_named_by_verify_and_by_restore(original: Path, tmp_path: Path, config: Config) -> None:
     """Promise: a damaged backup is never restored, and the attempt leaves no files behind."""
     for number, (name, damage) in enumerate(damage_every_file(original)):

@@ -168,6 +168,7 @@ def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
     assert "a majority (3 of the 5 voters) still have their data. Start those nodes" in refused.output
 
 
+@pytest.mark.long
 def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> None:
     """Here, the second recovery uses the old data that the first one moved aside."""
     leave(config, 3, LOG, applied=60)
@@ -368,6 +369,7 @@ def test_survivors_next_to_the_source_are_compared_with_another_data_option(conf
     assert f"{newer} has newer data" in refusal(config, "--data", str(tmp_path / "new"))
 
 
+@pytest.mark.long
 def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,6 +399,7 @@ def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> 
     preflight.check(config)
 
 
+@pytest.mark.long
 def test_a_killed_recovery_starts_over(config: Config, tmp_path: Path) -> None:
     """Promise: until the new data is complete, the old data stays in place and its node can be started."""
     source = leave(config, 3, LOG, applied=40)
@@ -562,6 +565,7 @@ def test_one_node_or_one_directory_is_chosen(config: Config, tmp_path: Path) -> 
     assert "term 2, index 60" in done.output
 
 
+@pytest.mark.long
 def test_a_local_backup_that_cannot_be_made_leaves_nothing(config: Config, tmp_path: Path) -> None:
     nothing = back_up(config, str(tmp_path / "b"))
     assert "no node has readable data in" in nothing.output
@@ -580,6 +584,7 @@ def test_a_local_backup_that_cannot_be_made_leaves_nothing(config: Config, tmp_p
     assert list(tmp_path.glob("b*")) == []
 
 
+@pytest.mark.long
 def test_a_running_node_is_asked_for_its_local_state(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

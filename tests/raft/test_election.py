@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from vaultdb.raft.election import ElectionTimer
 from vaultdb.raft.state import RaftConfig
 
@@ -43,6 +45,7 @@ def test_the_backoff_range_scales_with_network_latency() -> None:
     assert waits(20, among) == (11, 130)
 
 
+@pytest.mark.long
 def test_the_backoff_never_exceeds_an_election_timeout() -> None:
     among = timers()
     for _ in range(50):

@@ -753,6 +753,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(incoming=st.lists(messages, max_size=12), leads=st.booleans())
 def test_odd_messages_do_no_harm(incoming: list[Message], leads: bool) -> None:

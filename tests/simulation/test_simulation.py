@@ -28,6 +28,7 @@ from tests.simulation.plan import (
 )
 from tests.simulation.real_logs import RealLogCluster
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
+from vaultdb.consensus.driver import Driver
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
 from vaultdb.consensus.status import consensus_status
@@ -68,7 +69,8 @@ def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int
     assert len(faults) >= 16, f"some faults never happened: {sorted(faults)}"
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 4), pytest.param(5, 24, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(1, 4, marks=pytest.mark.ci), (5, 24)])
 def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: int) -> None:
     figures = Counter[str]()
     for seed in range(first, first + seeds):
@@ -84,7 +86,8 @@ def test_leases_that_change_their_length_are_safe_also_beside_the_previous_relea
     assert any(cluster.plan.two_releases for cluster in clusters)
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 6, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(1, 2, marks=pytest.mark.ci), (3, 6)])
 def test_the_real_read_path_is_linearizable_and_prompt(first: int, seeds: int) -> None:
     figures = Counter[str]()
     for seed in range(first, first + seeds):
@@ -114,14 +117,15 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
     assert decisions[True] > 30
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 16, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(1, 2, marks=pytest.mark.ci), (3, 16)])
 def test_collected_writes_keep_their_order_under_faults(first: int, seeds: int) -> None:
     collected = sum(run_seed(QUEUED_SEEDS + seed).writes_collected for seed in range(first, first + seeds))
     assert collected > 20 * seeds
 
 
 @pytest.mark.repeats("seed", quick=1)
-@pytest.mark.parametrize("seed", range(1, 9))
+@pytest.mark.parametrize("seed", [1, 2, 3, 7, *(pytest.param(seed, marks=pytest.mark.long) for seed in (4, 5, 6, 8))])
 def test_real_logs_survive_faults_and_a_bare_majority_serves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -204,10 +208,10 @@ def test_a_run_that_leaves_histories_undecided_fails(
 def test_any_exception_of_the_product_names_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Guards against a bug in which a KeyError in the driver aborted the whole run, without a seed or a summary."""
 
-    def broken(_: Liveness) -> None:
+    def broken(*_: object) -> None:
         raise KeyError("a bug in the driver")
 
-    monkeypatch.setattr(Liveness, "check", broken)
+    monkeypatch.setattr(Driver, "run_once", broken)
     failure = runner.outcome_of(42).failure
     assert "seed 42: 'a bug in the driver'" in failure
     assert "python -m tests.simulation --first 42 --seeds 1 --trace" in failure
@@ -226,7 +230,8 @@ def test_a_failure_says_how_to_replay_it(monkeypatch: pytest.MonkeyPatch) -> Non
     assert text.count("\n") > 100
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 24, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(1, 2, marks=pytest.mark.ci), (3, 24)])
 def test_spares_and_priorities_keep_their_rules_under_faults(first: int, seeds: int) -> None:
     figures = Counter[str]()
     for seed in range(first, first + seeds):
@@ -282,6 +287,8 @@ def test_waiting_requests_keep_their_promises(first: int, seeds: int) -> None:
     assert all(figures[f"fault_{name}"] for name in ("crash", "partition", "lag", "loss"))
 
 
+@pytest.mark.long
+@pytest.mark.ci
 def test_a_seed_of_waiting_requests_can_be_replayed() -> None:
     first, second = (run_seed(TRANSACTION_SEEDS + 1, keep_all=True).world.trace for _ in range(2))
     assert first == second

@@ -81,8 +81,9 @@ def new_model() -> tuple[StateMachine, MemoryStore]:
     return StateMachine(store), store
 
 
+@pytest.mark.long
 @pytest.mark.system
-def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path, effort: float) -> None:
+def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path) -> None:
     """One database crashes eight times, and each run continues from the recovered state.
 
     Flushes happen constantly, triggered by time, by size and by RocksDB itself. Nothing that was reported as flushed is
@@ -92,7 +93,7 @@ def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path, eff
     model = new_model()
     went_back = False
     for crash in range(8):
-        applied, flushed = run_until_killed(tmp_path / "db", source.randint(50, round(2_500 * effort)))
+        applied, flushed = run_until_killed(tmp_path / "db", source.randint(50, 2_500))
         assert (found := inconsistency(tmp_path / "db", model)) is None, f"after crash {crash}: {found}"
         back_at = model[1].position().applied_index
         assert back_at >= flushed, (
@@ -103,6 +104,7 @@ def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path, eff
     assert model[1].position() > AppliedPosition(1_000, 1_000, 0), "too little happened for this test to mean anything"
 
 
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.sources
 def test_the_check_catches_a_position_that_is_not_in_the_batch_of_its_data(tmp_path: Path) -> None:

@@ -106,6 +106,7 @@ def test_reads_past_their_deadline_are_not_answered(node: StorageNode) -> None:
     assert node.api.values(node.api.read(b"a", min_index=1)) == [1, 0, [None]], "the first answer is to the live read"
 
 
+@pytest.mark.long
 def test_too_many_waiting_reads_are_dropped_and_counted(node: StorageNode) -> None:
     node.start()
     frame = ipc.encode(ipc.Read(API_INSTANCE, 1, 1, 0, in_ms(NEVER_MS), [b"a"]))
@@ -290,6 +291,7 @@ def test_an_entry_that_cannot_be_read_ends_the_process_with_its_index(node: Stor
     assert "the log entry at index 2 cannot be read" in written
 
 
+@pytest.mark.long
 def test_a_full_disk_ends_the_process_and_a_restart_replays(node: StorageNode) -> None:
     """A file size limit simulates a full disk, because RocksDB's write fails in the same way. The process does not
     retry.

@@ -152,6 +152,7 @@ def test_a_poll_is_answered_on_the_next_apply_or_at_its_deadline(node: StorageNo
     assert (status["oldest"], status["rows"], status["polls_waiting"], status["events_sent_total"]) == (1, 1, 0, 1)
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_history_survives_a_kill_and_ends_where_the_state_does(node: StorageNode) -> None:
     """The history is the same after the replay, although the entries arrive in different batches.
@@ -218,6 +219,7 @@ def test_an_installed_state_brings_its_history(node: StorageNode) -> None:
     assert (revision, oldest, [event[0] for event in events]) == (8, 1, [3, 4, 5, 6, 7, 8])
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_results_larger_than_a_message_come_in_several(node: StorageNode) -> None:
     """The entries arrive in one message, but take several loop iterations to apply.
@@ -379,6 +381,7 @@ def some_entries(count: int) -> list[bytes]:
     return generated
 
 
+@pytest.mark.long
 def test_replicas_that_batch_differently_agree_on_sessions_and_leases(tmp_path: Path) -> None:
     """This compares the data, the bookkeeping rows and the events.
 

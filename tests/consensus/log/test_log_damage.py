@@ -37,7 +37,8 @@ def flipped(data: bytes, position: int) -> bytes:
     return data[:position] + bytes([data[position] ^ (1 << position % 8)]) + data[position + 1 :]
 
 
-def test_recovery_misses_no_flipped_byte(harness: Harness, tmp_path: Path, effort: float) -> None:
+@pytest.mark.long
+def test_recovery_misses_no_flipped_byte(harness: Harness, tmp_path: Path) -> None:
     """Flips a bit in every byte of every file. The log must either have all acknowledged data or refuse to open.
 
     It opens only if the flip is after the last record, in the mark or the zeros, which hold no acknowledged data.
@@ -51,7 +52,7 @@ def test_recovery_misses_no_flipped_byte(harness: Harness, tmp_path: Path, effor
     harness.reopen()
     expected = image_of(harness.log)
     for name, data in whole.items():
-        for position in range(0, len(data), round(1 / effort)):
+        for position in range(len(data)):
             directory = restore(whole | {name: flipped(data, position)}, tmp_path / "flipped")
             if name == newest.name and position >= end:
                 log = open_log(directory)

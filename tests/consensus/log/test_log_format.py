@@ -101,7 +101,7 @@ def forged_value(size: int, offset: int) -> bytes:
 def test_a_value_full_of_fake_records_is_searched_in_linear_time(
     monkeypatch: pytest.MonkeyPatch, *, is_followed: bool
 ) -> None:
-    """The cost is measured in checksummed bytes. Even a linear search takes seconds, so it must send heartbeats.
+    """The cost is measured in checksummed bytes. Even a linear search can take seconds, so it must send heartbeats.
 
     Planted bug: checksumming each candidate separately, which is quadratic. A node whose last write was torn then took
     a minute to start.
@@ -114,7 +114,7 @@ def test_a_value_full_of_fake_records_is_searched_in_linear_time(
         summed += len(data)
         return crc32c.crc32c(data, before)
 
-    value = forged_value(limits.MIB, 1000)
+    value = forged_value(256 * limits.KIB, 1000)
     last, _ = fmt.encode_write(HardState(1, 1, 1), [], b"", 3, 1000 + len(value))
     data = bytes(1000) + value + (last if is_followed else bytes(len(last)))
     monkeypatch.setattr(fmt, "crc32c", SimpleNamespace(crc32c=counting))

@@ -135,12 +135,13 @@ def test_damage_is_reported_with_its_location_and_a_remedy(harness: Harness, num
     assert states.count("damaged") == 1
 
 
-def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness, effort: float) -> None:
+@pytest.mark.long
+def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness) -> None:
     """Planted bug: any check that only one of the two performs."""
     harness.close()
     whole = content_of(harness.directory)
     for name, data in whole.items():
-        for position in range(0, len(data), round(3 / effort)):
+        for position in range(0, len(data), 3):
             damaged = harness.directory / name
             damaged.write_bytes(data[:position] + bytes([data[position] ^ 4]) + data[position + 1 :])
             is_clean = loginspect.verify(harness.directory).is_clean

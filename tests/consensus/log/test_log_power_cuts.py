@@ -175,6 +175,14 @@ class History:
         self.disk = PowerCuts(self.harness.directory)
         self.disk.watch(monkeypatch)
         self.model = Model()
+        self.images: dict[frozenset[tuple[str, bytes]], Image] = {}
+
+    def recovered(self, state: State) -> Image:
+        """Recover each state only once. A step begins with the states that the previous one ended with."""
+        files = frozenset(state.items())
+        if files not in self.images:
+            self.images[files] = image_on(state, self.cut_directory)
+        return self.images[files]
 
     def step(self) -> None:
         self.rng.choices([self.write, self.snapshot, self.cut, self.reopen], weights=[20, 1, 3, 2])[0]()
@@ -208,7 +216,7 @@ class History:
         self.disk.take()
         after = self.harness.cut(index)
         for state, _ in self.disk.take():
-            found = image_on(state, self.cut_directory)
+            found = self.recovered(state)
             assert before <= found.restored.base_index <= after <= index
             assert found == self.model.image(found.restored.base_index)
 
@@ -218,7 +226,7 @@ class History:
         self.harness.reopen()
         assert image_of(self.harness.log) == self.model.image(base)
         for state, _ in self.disk.take():
-            assert image_on(state, self.cut_directory) == self.model.image(base)
+            assert self.recovered(state) == self.model.image(base)
 
     def write_and_check(self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
         """Perform the write, and check every disk state that a power cut could leave."""
@@ -233,7 +241,7 @@ class History:
         self.harness.log.written(written)
         after = self.model.image(self.harness.log.base_index)
         for state, is_acknowledged in self.disk.take():
-            found = image_on(state, self.cut_directory)
+            found = self.recovered(state)
             if is_acknowledged:
                 assert found == after
             elif snapshot is not None and found.restored.base_index == snapshot.index:
@@ -262,7 +270,12 @@ class History:
 
 
 @pytest.mark.parametrize(
-    ("seed", "steps"), [(8, 20), *(pytest.param(seed, 60, marks=pytest.mark.long) for seed in range(8))]
+    ("seed", "steps"),
+    [
+        (8, 20),
+        *(pytest.param(seed, 60, marks=pytest.mark.long) for seed in (0, 1, 5)),  # one for each segment size
+        *(pytest.param(seed, 60, marks=[pytest.mark.long, pytest.mark.release]) for seed in (2, 3, 4, 6, 7)),
+    ],
 )
 def test_a_random_history_with_a_power_cut_at_every_step(
     seed: int, steps: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -67,6 +67,7 @@ def test_a_dead_voter_becomes_a_spare_and_stays_one_when_it_returns(start):
     assert voters_after(cluster, ENOUGH_MS) == (0, 1, 4)
 
 
+@pytest.mark.long
 def test_voters_are_replaced_one_at_a_time(start):
     cluster = start(*[VOTER] * 5, SPARE, SPARE)
     cluster.isolated = {1, 2}
@@ -166,6 +167,7 @@ def test_leadership_returns_to_a_preferred_voter_once_it_has_stayed_fit(start):
     assert leader_after(cluster, 2_000) == 2
 
 
+@pytest.mark.long
 def test_a_manual_transfer_suspends_the_priorities_and_the_limits_apply(start):
     cluster = start(VOTER, VOTER, PREFERRED, LEARNER)
     target = int(cluster.leader().node.id == 0)

@@ -43,7 +43,7 @@ def test_the_leader_knows_the_broken_links_between_running_members(start):
     assert broken_links(cluster) == []
 
 
-@pytest.mark.repeats("broken", "wanted", "is_refused", quick=2)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("broken", "wanted", "is_refused"),
     [
@@ -64,6 +64,7 @@ def test_a_change_that_broken_links_would_make_harmful_is_refused(start, broken,
     assert (cluster.members[0].raft.membership.voters == (0, 1, 2)) == is_refused
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("origin", [0, 1])
 def test_a_promotion_waits_for_the_next_attempt_to_connect(start, origin):
     """A node that has just joined is refused until the followers know its key, and tries again after two seconds."""
@@ -106,6 +107,7 @@ def test_a_leader_that_keeps_restarting_stays_if_it_alone_reaches_all_voters(sta
     assert leader_after(cluster, ENOUGH_MS) == 0
 
 
+@pytest.mark.long
 def test_a_preferred_voter_leads_only_once_it_reaches_all_members(start):
     cluster = start(VOTER, VOTER, PREFERRED, LEARNER)
     assert leader_after(cluster, ENOUGH_MS) == 2
@@ -126,6 +128,7 @@ def test_the_spare_with_the_best_links_replaces_a_dead_voter(start, broken, expe
     assert voters_after(cluster, ENOUGH_MS) == expected
 
 
+@pytest.mark.long
 def test_a_voter_that_only_the_leader_cannot_reach_is_not_replaced_by_a_worse_spare(start):
     cluster = start(*[VOTER] * 5, SPARE)
     cluster.break_links((0, 1), (2, 5), (3, 5), (4, 5))

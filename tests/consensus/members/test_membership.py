@@ -401,6 +401,7 @@ def put_back(member: Member, copy: Path) -> None:
     member.entries.clear()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leader_survives", [True, False])
 def test_an_old_copy_of_a_disk_is_recognised_by_the_leader_and_by_its_successor(
     cluster: Cluster, tmp_path: Path, leader_survives: bool
@@ -480,6 +481,7 @@ def test_promises_survive_process_restarts(cluster: Cluster) -> None:
     assert len(follower.log.notes) > 50
 
 
+@pytest.mark.long
 def test_restarts_never_get_a_healthy_node_rejected(cluster: Cluster) -> None:
     """Planted bug: comparing a long-running process's start position with the positions it has acknowledged since."""
     formed(cluster)
@@ -556,6 +558,7 @@ def test_a_transfer_to_a_node_that_does_not_take_over_reports_failure(cluster: C
     assert cluster.leader() is leader
 
 
+@pytest.mark.long
 def test_proposals_wait_while_leadership_is_handed_over_and_none_fails(cluster: Cluster) -> None:
     """This covers proposals from both the leader's api and a follower's.
 
@@ -614,6 +617,7 @@ def test_followers_and_single_nodes_stop_at_once_and_no_stop_hangs(cluster: Clus
 # Log retention.
 
 
+@pytest.mark.long
 def test_the_log_is_kept_for_a_learner_that_lags(cluster: Cluster) -> None:
     """Planted bug: the compaction floor considers only voters, so entries that the new node needs are deleted."""
     leader = formed(cluster)
@@ -659,6 +663,7 @@ def grown(cluster: Cluster, leader: Member, node: NodeId) -> Member:
     return learner
 
 
+@pytest.mark.long
 def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: Cluster) -> None:
     """The other nodes' disks stall for longer than a request waits for a leader.
 
@@ -680,7 +685,7 @@ def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: C
     assert 3 in leader.raft.membership.voters
 
 
-@pytest.mark.repeats("restarts")
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_voter_that_missed_the_change_votes_for_a_new_member(cluster: Cluster, restarts: bool) -> None:
     """Node 1 is partitioned while node 3 is added and node 0 is removed. Then nodes 0 and 2 die. {1, 3} is a quorum of

@@ -262,6 +262,7 @@ def test_a_peer_disconnect_is_detected(pair: Pair) -> None:
     assert pair.buses[0].connected == set()
 
 
+@pytest.mark.long
 def test_items_refused_by_a_full_queue_are_returned(pair: Pair) -> None:
     """The driver must know that a forward was not sent. Planted bug: not reporting dropped items."""
     assert pair.change(0) == ConnectionChange(1, True)

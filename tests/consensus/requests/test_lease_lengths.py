@@ -45,6 +45,7 @@ def lease_ms(cluster):
     return cluster.leader().status()["read_lease"]["lease_ms"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at_leader", [False, True])
 def test_leases_stop_lapsing_on_a_busy_machine_and_shrink_on_a_calm_one(tmp_path, at_leader):
     with cluster_with(tmp_path) as cluster:
@@ -66,6 +67,7 @@ def test_the_setting_can_keep_the_length_fixed(tmp_path):
         assert lease_ms(cluster) == SHORTEST_MS
 
 
+@pytest.mark.long
 def test_followers_that_promise_less_than_the_leader_asks_for_keep_their_leases(tmp_path):
     with cluster_with(tmp_path) as cluster:
         holder = holder_of(cluster)

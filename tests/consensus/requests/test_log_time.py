@@ -291,6 +291,7 @@ def expired_after_ms(cluster: Cluster, key: tuple[NodeId, int], put_ns: int) -> 
     return [(timed(member).expired_ns[key] - put_ns) / NS_PER_MS for member in cluster.members if member.is_up]
 
 
+@pytest.mark.long
 def test_an_idle_cluster_expires_what_is_due_and_proposes_once(cluster: Cluster) -> None:
     leader = cluster.elect()
     leader.propose(1)

@@ -89,7 +89,7 @@ def test_the_check_finds_a_rule_that_the_replay_did_not_start(
         check.compare_history_here(cluster.timeline, cluster.backup(), SMALL, tmp_path)
 
 
-@pytest.mark.repeats("revision", "stored")
+@pytest.mark.long
 @pytest.mark.parametrize(("revision", "stored"), [(1, None), (4, None), (4, pack([0, b"wrong"]))])
 def test_the_checks_find_a_change_that_a_base_lacks(cluster, config, tmp_path, revision, stored):  # noqa: F811
     intact = cluster.backup()

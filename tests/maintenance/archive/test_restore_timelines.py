@@ -47,6 +47,7 @@ def next_revision(output: str) -> int:
     return int(re.findall(r"The next revision is (\d+)", output)[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", [(), ("--at", replay.time_text(START_MS + 12_000))])
 def test_a_start_on_empty_disks_is_not_restored_by_default(archive, first, config, at):  # noqa: F811
     add_cluster(archive, 10, 0)
@@ -85,6 +86,7 @@ def test_a_clock_step_does_not_make_an_old_timeline_the_newest(archive: Path, fi
         value_at(archive, Until())
 
 
+@pytest.mark.long
 def test_a_successor_that_has_no_base_is_not_ignored(archive, first, config):  # noqa: F811
     shutil.rmtree(add_cluster(archive, 10, REVISIONS_BUMP).directory / "bases")
     assert "--timeline" in command(config, "restore", str(archive)).output
@@ -92,6 +94,7 @@ def test_a_successor_that_has_no_base_is_not_ignored(archive, first, config):  #
     assert next_revision(done.output) == 2 * REVISIONS_BUMP + 4
 
 
+@pytest.mark.long
 def test_separate_machines_are_told_which_bump_to_use(archive, config):  # noqa: F811
     add_cluster(archive, 10, REVISIONS_BUMP + 2)
     words = "restore", str(archive), "--at", "2", "--node", "node1"
@@ -116,6 +119,7 @@ def test_a_lost_archive_does_not_prevent_the_restore_of_a_backup(archive, first,
     assert (done.exit_code, "the store is down" in done.output, "--bump-revisions" in done.output) == (0, True, True)
 
 
+@pytest.mark.long
 def test_two_restores_of_one_backup_are_different_clusters(first, config):  # noqa: F811
     backup, ids = first.backup(), set()
     for _ in range(2):

@@ -44,7 +44,7 @@ def answers(tmp_path: Path, errors_s: list[float], base_at: int = 0) -> list[str
         return [marks(lambda time_ms: moment(harness, time_ms)), marks(restored)]
 
 
-@pytest.mark.repeats("base_at", "errors_s", "expected", quick=3)
+@pytest.mark.long
 @pytest.mark.parametrize("base_at", [0, 4])
 @pytest.mark.parametrize(
     ("errors_s", "expected"),

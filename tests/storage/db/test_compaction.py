@@ -87,6 +87,7 @@ def test_files_do_not_pile_up_without_end_while_compactions_are_paused(tmp_path:
     engine.close()
 
 
+@pytest.mark.long
 def test_a_file_full_of_deletions_is_merged_away(tmp_path: Path) -> None:
     """A slice of the scrub or of a digest skips consecutive tombstones without yielding. Skipping 500,000 of them
     blocked the event loop for 100 ms.

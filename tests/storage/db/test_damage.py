@@ -20,6 +20,8 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import encode
 from vaultdb.storage.integrity.scrub import Scrubber
 
+pytestmark = pytest.mark.long
+
 KEYS = [b"key%05d" % number for number in range(6_000)]
 WRITES = 120
 CUTS = 60
@@ -52,6 +54,7 @@ class SampleDatabase:
         self.levels = [level for level in range(7) if statistics[f"level{level}_files"]]
         engine.close()
         self.files = sorted(path for path in directory.iterdir() if path.stat().st_size and path.name[:3] != "LOG")
+        self.manifest = next(file for file in self.files if file.name.startswith("MANIFEST"))
 
     def copy(self, directory: Path, damaged: Path) -> Path:
         """Copy the database. Table files are hard-linked, except for `damaged`. The other files are copied, because
@@ -155,13 +158,14 @@ def check(found: Counter[tuple[str, str]]) -> None:
     assert found["MANIFEST", "reported when opened"]
 
 
-@pytest.mark.long
-def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path) -> None:
+@pytest.mark.parametrize("flips", [125, pytest.param(250, marks=pytest.mark.release)])
+def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path, flips: int) -> None:
     """Planted bug: a scan does not check the iterator's status."""
     source = random.Random(1)
     found: Counter[tuple[str, str]] = Counter()
-    for number in range(250):
-        file = source.choice(sample.files) if number % 2 else source.choice(sample.files[-1:] + sample.files[:3])
+    for number in range(flips):
+        files = sample.files if number % 2 else sample.files[-1:] + sample.files[:3]
+        file = source.choice(files) if number % 10 else sample.manifest
         directory = sample.copy(tmp_path / "db", file)
         with (directory / file.name).open("r+b") as handle:
             at = random_offset(source, file)
@@ -173,12 +177,11 @@ def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path:
     check(found)
 
 
-def test_files_cut_short_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path, effort: float) -> None:
+def test_files_cut_short_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path) -> None:
     source = random.Random(2)
     found: Counter[tuple[str, str]] = Counter()
-    manifest = next(file for file in sample.files if file.name.startswith("MANIFEST"))
-    for number in range(round(CUTS * effort)):
-        file = manifest if number % 3 == 0 else source.choice(sample.files)
+    for number in range(CUTS):
+        file = sample.manifest if number % 3 == 0 else source.choice(sample.files)
         directory = sample.copy(tmp_path / "db", file)
         os.truncate(directory / file.name, random_offset(source, file))
         found[kind_of(file), outcome(directory, sample)] += 1

@@ -88,6 +88,7 @@ def check_extent(engine: Engine) -> None:
     assert extent.oldest == first
 
 
+@pytest.mark.long
 def test_every_revision_is_read_once_and_in_order_from_any_start(engine: Engine) -> None:
     for revisions in (1, 3, 200, 1, 40):
         write(engine, revisions)
@@ -124,7 +125,7 @@ def test_entries_that_change_nothing_leave_it_alone(engine: Engine) -> None:
     assert everything(engine, 1) == expected(1, 10)
 
 
-@pytest.mark.repeats("per_write")
+@pytest.mark.long
 @pytest.mark.parametrize("per_write", [1, 7, 30])
 def test_it_is_trimmed_to_its_revisions_by_whole_rows(tmp_path: Path, per_write: int) -> None:
     """Planted bug: the history is trimmed past the oldest revision that it reports, so a watch that resumes there

@@ -102,12 +102,11 @@ def test_a_purge_resumes_after_a_restart(node: Node) -> None:
     assert not node.engine.purges
 
 
-def test_after_any_mixture_only_last_changes_are_left(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, effort: float
-) -> None:
+@pytest.mark.long
+def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Purges are mixed with other writes, in the same batch or alone, and continue while the history is trimmed."""
     monkeypatch.setattr(limits, "STEP_ROWS", 2)
-    for seed in range(round(15 * effort)):
+    for seed in range(15):
         source = random.Random(seed)
         (tmp_path / str(seed)).mkdir()
         node = Node(tmp_path / str(seed), history_revisions=source.choice((25, 1_000)))

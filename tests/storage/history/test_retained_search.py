@@ -135,7 +135,7 @@ def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
     assert harness.request(ipc.REVISION_AT_TIME, b"c", b"c\x00", min(at.values())).rows == []
 
 
-@pytest.mark.repeats("seed")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed: int) -> None:
     """Many revisions share a second, while rules remove changes and keys are purged."""

@@ -224,8 +224,8 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     node.check()
 
 
-@pytest.mark.repeats("limit")
-@pytest.mark.parametrize("slice_rows", [2, *(pytest.param(rows, marks=pytest.mark.long) for rows in (1, 3, 7))])
+@pytest.mark.long
+@pytest.mark.parametrize("slice_rows", [1, 2, 3, 7])
 @pytest.mark.parametrize(
     "limit", [{"count": 2}, {"age_ms": 5 * MINUTE_MS}, {"age_ms": 5 * MINUTE_MS, "count": 4}], ids=str
 )
@@ -272,6 +272,7 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     assert most < 2.5 * 2_000
 
 
+@pytest.mark.long
 def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: each purge restarts the pass at the first key, or at the start of the same key's long history."""
     monkeypatch.setattr(limits, "STEP_ROWS", 10)
@@ -355,6 +356,7 @@ def test_the_state_hash_does_not_depend_on_what_was_copied_or_removed_so_far(nod
     assert digest_of(node.engine) == before
 
 
+@pytest.mark.long
 def test_a_copy_that_a_restart_interrupts_begins_anew(node: Node) -> None:
     """Planted bug: the rule is considered complete from the revision at which the first copy began."""
     node.write({b"key%05d" % number: bytes(100) for number in range(5_000)})

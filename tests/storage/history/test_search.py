@@ -138,8 +138,8 @@ def check_state(harness: HistoryHarness, key: bytes, revision: int, state: Any) 
         assert oldest > 1
         was = harness.states[revision].get(key)
         assert was is None or was[1] < oldest
-        changed = [at for at in range(revision + 1, len(harness.states)) if _changes(harness, key, at)]
-        assert state == changed[0]
+        changed = (at for at in range(revision + 1, len(harness.states)) if _changes(harness, key, at))
+        assert state == next(changed)
     else:
         assert state == harness.states[revision].get(key), (key, revision)
 
@@ -249,7 +249,7 @@ def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, pre
             if result.next is None:
                 break
             start = result.next
-        changed = {key for key in KEYS for at in range(begin + 1, until + 1) if _changes(filled, key, at)}
+        changed = {key for key in KEYS if any(_changes(filled, key, at) for at in range(begin + 1, until + 1))}
         assert found.keys() == {key for key in changed if key.startswith(prefix)}
         for key, (before, after) in found.items():
             check_state(filled, key, begin, before)
@@ -379,6 +379,7 @@ def test_large_values_make_small_pages(harness: HistoryHarness) -> None:
     assert found == [b"k%d" % number for number in range(6)]
 
 
+@pytest.mark.long
 def test_a_query_runs_in_slices_and_keeps_its_state(tmp_path: Path) -> None:
     """Concurrent writes and trimming do not affect the result. Planted bug: the whole history is searched in one loop
     iteration.

@@ -144,7 +144,8 @@ class StorageUnderTest:
         return page
 
     def _write(self, numbers: list[int], value_bytes: int) -> None:
-        pairs = [(b"key/%016d" % number, random.Random(number).randbytes(value_bytes)) for number in numbers]
+        source = random.Random(self._streamed)
+        pairs = [(b"key/%016d" % number, source.randbytes(value_bytes)) for number in numbers]
         entry = pack([1, [[1, 1, 1, pack([[1, commands.put(pairs)]])]]])
         self._streamed += 1
         self._consensus.send_multipart(

@@ -116,6 +116,7 @@ def test_the_reported_position_is_exactly_that_of_the_checkpoint(harness: Checkp
     assert index > 10, "writes went on meanwhile"
 
 
+@pytest.mark.long
 def test_nearly_everything_is_flushed_before_the_loop_blocks(
     harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -325,7 +326,7 @@ def digest_of(directory: Path) -> tuple[int, int, int, str]:
     return digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()
 
 
-@pytest.mark.repeats("step")
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.parametrize("step", ["checkpoint.made", "checkpoint.hashed", "checkpoint.sealed", "checkpoint.finished"])
 def test_killed_at_any_step_there_is_a_whole_checkpoint_or_none(node: StorageNode, step: str) -> None:

@@ -105,7 +105,7 @@ def test_a_state_that_is_not_ahead_changes_nothing(node: StorageNode, index: int
     assert node.api.values(node.api.read(b"nothing")) == [RECEIVED_INDEX, node.api.status()["revision"], [None]]
 
 
-@pytest.mark.repeats("step", quick=2)
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.parametrize("step", STEPS)
 def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
@@ -134,6 +134,7 @@ def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
     assert node.api.digest() == reference_digest
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_killed_while_the_old_state_is_put_back(node: StorageNode) -> None:
     """The process crashes twice, the second time while it recovers from the first crash."""
@@ -150,6 +151,7 @@ def test_killed_while_the_old_state_is_put_back(node: StorageNode) -> None:
     assert leftovers(node) == []
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_two_states_one_after_the_other(node: StorageNode, reference_digest: list[object]) -> None:
     node.start()
@@ -163,6 +165,7 @@ def test_two_states_one_after_the_other(node: StorageNode, reference_digest: lis
     assert leftovers(node) == []
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_waiting_requests_are_resent_after_an_installation(node: StorageNode) -> None:
     """The api loses its connection, as in a restart of storage, and resends its request. No request is answered
@@ -180,7 +183,7 @@ def test_waiting_requests_are_resent_after_an_installation(node: StorageNode) ->
     node.api.socket.disable_monitor()
 
 
-@pytest.mark.repeats("damage")
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.parametrize("damage", ["no manifest", "no file", "short file", "another index", "outside"])
 def test_an_invalid_received_state_is_refused_and_the_database_is_kept(node: StorageNode, damage: str) -> None:
@@ -206,6 +209,7 @@ def test_an_invalid_received_state_is_refused_and_the_database_is_kept(node: Sto
     assert node.start()[0] in (0, 10)
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode) -> None:
     """By the time the INSTALL message arrived, consensus had replaced or removed the snapshot. Storage subscribes again
