@@ -27,7 +27,7 @@ def a_long_promise_binds_only_for_the_usual_time(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "promise", promise)
 
 
-@length_bug(pinned=5)
+@length_bug(pinned=7)
 def the_leader_counts_on_the_length_that_it_asked_for(patches: Patches) -> None:
     original = ElectionTimer.promise
     patches.setattr(ElectionTimer, "promise", lambda self, lease_us=0: max(lease_us, original(self, lease_us)))
@@ -63,7 +63,7 @@ def a_shorter_grant_replaces_a_longer_one(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "_open", open_grant)
 
 
-@length_bug(pinned=28)
+@length_bug(pinned=113)
 def a_deposed_leader_is_bound_only_for_the_usual_time(patches: Patches) -> None:
     original = Protocol._become
 
@@ -75,6 +75,6 @@ def a_deposed_leader_is_bound_only_for_the_usual_time(patches: Patches) -> None:
     patches.setattr(Protocol, "_become", become)
 
 
-@length_bug(symptom="previous release", needs=lambda plan: plan.two_releases)
+@length_bug(pinned=2, symptom="previous release", needs=lambda plan: plan.two_releases)
 def a_long_lease_is_requested_before_the_upgrade(patches: Patches) -> None:
     patches.setattr(publishing, "PEERS_WITH_LEASE_LENGTHS", 0)

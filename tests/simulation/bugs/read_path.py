@@ -92,12 +92,12 @@ def a_range_does_not_cover_its_start(patches: Patches) -> None:
     patches.edit(SharedLease, "_is_any_in_pending_range", "start <= key", "start < key")
 
 
-@path_bug(pinned=4)
+@path_bug(pinned=7)
 def a_range_is_forgotten_when_its_slot_is_reused(patches: Patches) -> None:
     patches.edit(SharedLease, "mark_range", "words[_FLOOR] =", "_ =")
 
 
-@path_bug(pinned=2)
+@path_bug(pinned=3)
 def a_value_with_a_deadline_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", _EXPIRES, "any(value[3:])")
 
@@ -108,12 +108,12 @@ def a_value_with_a_lease_goes_by_its_mark(patches: Patches) -> None:
     patches.edit(SharedLease, "are_current", _EXPIRES, "any(value[2:3])")
 
 
-@path_bug()
+@path_bug(pinned=5)
 def the_first_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
     patches.edit(effects, "possible", "(*then, *otherwise)", "otherwise or then")
 
 
-@path_bug(pinned=2)
+@path_bug(pinned=6)
 def the_second_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
     patches.edit(effects, "possible", "(*then, *otherwise)", "then")
 
@@ -123,7 +123,7 @@ def a_change_of_a_ttl_is_not_marked(patches: Patches) -> None:
     patches.setitem(effects._OPERATIONS, commands.EXPIRE, effects.Action(effects.KEYS))
 
 
-@path_bug(pinned=18, symptom=_MIXED)
+@path_bug(pinned=21, symptom=_MIXED)
 def the_api_reads_a_write_that_is_not_published(patches: Patches) -> None:
     patches.edit(CacheReader, "lookup", " or position > end", "")
 
