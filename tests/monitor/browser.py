@@ -7,12 +7,22 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import pytest
+from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import Browser, ConsoleMessage, Page, TimeoutError, sync_playwright
 
 from tests.monitor.waiting import eventually
 from tests.processes import PATIENCE_S
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
+_DISABLED_FEATURES = (
+    # These start renderers for each window that no test uses, and cost more than the page itself.
+    "WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,PreloadTopChromeWebUI,"
+    "SpareRendererForSitePerProcess,"
+    # Playwright disables these, but Chromium reads only the last list that it is given.
+    "AvoidUnnecessaryBeforeUnloadCheckSync,DestroyProfileOnBrowserClose,HttpsUpgrades,HttpsFirstBalancedModeAutoEnable,"
+    "LensOverlay,MediaRouter,PaintHolding,ThirdPartyStoragePartitioning,AvoidCorsURLLoaderRestartOnRedirect,"
+    "OptimizationHints,NetworkTimeServiceQuerying,AimEnabled,PreconnectToSearch"
+)
 FLAGS = [
     "--headless",
     "--no-sandbox",
@@ -22,6 +32,7 @@ FLAGS = [
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    f"--disable-features={_DISABLED_FEATURES}",
 ]
 
 
@@ -48,6 +59,13 @@ class WatchedPage:
         except TimeoutError as error:
             raise AssertionError(f"{selector} does not say {part!r} but {self.text(selector)!r}") from error
 
+    def assert_accessible(self, what: str = "the page") -> None:
+        """Fail if axe-core finds a violation. It is loaded once per document, because that is slow."""
+        if not self.page.evaluate("() => 'axe' in window"):
+            self.page.evaluate(AXE_SCRIPT)
+        found = self.page.evaluate("async () => (await axe.run({resultTypes: ['violations']})).violations")
+        assert not found, f"{what}: {AxeResults({'violations': found}).generate_report()}"
+
     def copy(self, selector: str) -> None:
         """Click the first button at `selector` until it shows "Copied". That label lasts only two seconds, so it is
         easy to miss.
@@ -61,8 +79,7 @@ class WatchedPage:
         eventually(f"{selector} says that it has copied", is_copied)
 
 
-@pytest.fixture
-def browser() -> Iterator[Browser]:
+def chromium() -> Iterator[Browser]:
     """Yield a Chromium instance. If none is installed, skip the test with installation instructions."""
     path = next((found for name in NAMES if (found := shutil.which(name))), None)
     if path is None:
@@ -71,6 +88,11 @@ def browser() -> Iterator[Browser]:
         browser = playwright.chromium.launch(executable_path=path, args=FLAGS)
         yield browser
         browser.close()
+
+
+@pytest.fixture
+def browser() -> Iterator[Browser]:
+    yield from chromium()
 
 
 @pytest.fixture

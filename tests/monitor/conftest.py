@@ -4,12 +4,19 @@ import socket
 from collections.abc import Iterator
 
 import pytest
+from playwright.sync_api import Browser
 
 from bench.harness.ports import free_ports
-from tests.monitor.browser import browser, watched_page
+from tests.monitor.browser import chromium, watched_page
 from tests.monitor.fakes import FakeCluster
 
 __all__ = ["browser", "cluster", "free_port", "silent_port", "watched_page"]
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    """One Chromium for all tests of a file. While Playwright runs, this thread cannot run another event loop."""
+    yield from chromium()
 
 
 @pytest.fixture

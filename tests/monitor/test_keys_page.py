@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 
 from bench.harness.cluster import LocalCluster
 from tests.monitor.browser import WatchedPage
@@ -174,7 +173,7 @@ def test_collections_show_their_elements(keys_cluster: KeysCluster, watched_page
             assert not page.get_by_role("button", name="Edit …").is_visible()
             if kind == "stream":
                 assert page.locator(".key-groups tbody tr > *").all_inner_texts() == [MARKUP, "1", "1", "2"]
-                assert Axe().run(page).violations_count == 0
+                watched_page.assert_accessible()
         for button, shown in ("Later", "26 to 50"), ("Last", "36 to 60"):
             page.get_by_role("button", name=button, exact=True).click()
             page.get_by_text(shown).wait_for()
@@ -384,7 +383,7 @@ def test_edits_are_conditional_on_the_displayed_revision(keys_cluster: KeysClust
 
 def test_the_keys_page_is_accessible(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     """Promise: the page works by keyboard, on phones and in dark mode, and axe-core finds no violations."""
-    page, axe = watched_page.page, Axe()
+    page = watched_page.page
     keys_cluster.client.put("orders/2", b'{"a": 1}')
     keys_cluster.client.put("orders/" + "long" * 1000, b"v" * 1000)
     page.goto(keys_cluster.url)
@@ -406,12 +405,10 @@ def test_the_keys_page_is_accessible(keys_cluster: KeysCluster, watched_page: Wa
     for scheme, width in (("light", 1440), ("dark", 360)):
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         page.set_viewport_size({"width": width, "height": 800})
-        found = axe.run(page)
-        assert found.violations_count == 0, f"{scheme} {width}: {found.generate_report()}"
+        watched_page.assert_accessible(f"{scheme} {width}")
         assert page.evaluate("() => document.documentElement.scrollWidth") <= width
     page.get_by_role("button", name="Delete").click()
-    found = axe.run(page)
-    assert found.violations_count == 0, found.generate_report()
+    watched_page.assert_accessible()
 
 
 def test_stale_reads_are_announced_only_while_they_work(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 
 from tests.monitor.browser import WatchedPage
 from tests.monitor.fakes import FakeCluster, link, times
@@ -14,6 +13,10 @@ from vaultdb.runtime.clock import wall_ms
 
 MARKUP = '<img src="/x" onerror="document.title=1"><b>bold</b>'
 DAY_MS = 86_400_000
+NAVIGATE = """place => location.hash === place || new Promise(resolve => {
+    addEventListener("hashchange", () => requestAnimationFrame(resolve), {once: true});
+    location.hash = place;
+})"""
 
 
 @pytest.mark.system
@@ -77,12 +80,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
     """Promise: axe-core finds no violations in either theme, on wide screens or phones, or on the error and login
     screens.
     """
-    page, axe = watched_page.page, Axe()
-
-    def assert_accessible(what: str) -> None:
-        found = axe.run(page)
-        assert found.violations_count == 0, f"{what}: {found.generate_report()}"
-
+    page = watched_page.page
     cluster.lose(4)
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         page.goto(monitor.url)
@@ -94,10 +92,10 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
                 if place == "help":
                     page.keyboard.press("?")
                 else:
-                    page.evaluate("place => { location.hash = place; }", place)
-                assert_accessible(f"{place} {scheme} {width}")
+                    page.evaluate(NAVIGATE, place)
+                watched_page.assert_accessible(f"{place} {scheme} {width}")
             page.keyboard.press("Escape")
-        page.evaluate("() => { location.hash = '#/'; }")
+        page.evaluate(NAVIGATE, "#/")
         assert page.evaluate("() => document.documentElement.scrollWidth") <= 390
         tops = [page.locator(part).bounding_box() for part in ("#findings", "#events", "#nodes")]
         places = [box["y"] for box in tops if box is not None]
@@ -106,12 +104,12 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
     for scheme in ("dark", "light"):
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         watched_page.wait_for_text("#lost", "The connection to the monitor is lost")
-        assert_accessible(f"without the monitor, {scheme}")
+        watched_page.assert_accessible(f"without the monitor, {scheme}")
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         page.route("**/api/*", lambda route: route.fulfill(status=401))
         page.goto(f"{monitor.url}/?again")
         watched_page.wait_for_text("#login", "This cluster requires a token")
-        assert_accessible("login")
+        watched_page.assert_accessible("login")
 
 
 @pytest.mark.system

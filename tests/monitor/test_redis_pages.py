@@ -9,7 +9,6 @@ from contextlib import closing
 from typing import NamedTuple
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Route
 
 from bench.harness.ports import free_ports
@@ -96,8 +95,7 @@ def test_a_user_finds_the_oldest_stuck_entry_of_a_group_in_database_3(
     for scheme, width in ("dark", 360), ("light", 1440):
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         page.set_viewport_size({"width": width, "height": 900})
-        found = Axe().run(page)
-        assert found.violations_count == 0, found.generate_report()
+        watched_page.assert_accessible(f"{scheme} {width}")
         assert page.evaluate("() => document.documentElement.scrollWidth") <= width
 
     console.write(3, ("XTRIM", "shop:orders", "MINID", ids[35]))
