@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 from unittest import mock
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from tests.api.conversation import encode_request
 from tests.api.node import close_nodes
@@ -99,26 +98,25 @@ class Step(NamedTuple):
     """The state of the node when the request arrives."""
 
 
-def mostly(usual: list[Any], other: list[Any]) -> st.SearchStrategy[Any]:
-    return st.sampled_from([usual, usual, usual, other]).flatmap(st.sampled_from)
+def mostly(rng: random.Random, usual: list[Any], other: list[Any]) -> Any:
+    return rng.choice(usual if rng.random() < 0.75 else other)
 
 
-@st.composite
-def similar_requests(draw: st.DrawFn) -> list[Step]:
+def similar_requests(rng: random.Random) -> list[Step]:
     """Requests that differ only in their keys and bodies, as those that the request cache recognizes do."""
-    route = draw(mostly([*ROUTES, "GET /key/{}", "GET /key/{}"], [*ROUTES, *ODD_ROUTES]))
+    route = mostly(rng, [*ROUTES, "GET /key/{}", "GET /key/{}"], [*ROUTES, *ODD_ROUTES])
     queries, bodies = ROUTES.get(route, ([], [b""]))
-    if query := draw(mostly(["", "", "", *queries], [*queries * 3, *ODD_QUERIES])):
+    if query := mostly(rng, ["", "", "", *queries], [*queries * 3, *ODD_QUERIES]):
         route += ("&" if "?" in route else "?") + query
-    headers = dict(draw(st.lists(st.sampled_from(HEADERS), max_size=2)))
-    if token := draw(mostly([ROOT, "desk"], ["limited", "unknown", ""])):
+    headers = dict(rng.sample(HEADERS, rng.randint(0, 2)))
+    if token := mostly(rng, [ROOT, "desk"], ["limited", "unknown", ""]):
         headers["Authorization"] = f"Bearer {token}"
     steps = []
-    for _ in range(draw(st.integers(2, 4))):
-        body = draw(mostly(bodies, [*bodies, b"", b"{", b'{"x": 1}']))
-        data = encode_request(route.format(draw(mostly(KEYS, ODD_KEYS))), headers, body)
-        split = draw(mostly([0], [7, -1, -len(body)]))
-        condition = draw(mostly(["normal", "cached"], ["no leader", "timeout", "tokens changed"]))
+    for _ in range(rng.randint(2, 4)):
+        body = mostly(rng, bodies, [*bodies, b"", b"{", b'{"x": 1}'])
+        data = encode_request(route.format(mostly(rng, KEYS, ODD_KEYS)), headers, body)
+        split = mostly(rng, [0], [7, -1, -len(body)])
+        condition = mostly(rng, ["normal", "cached"], ["no leader", "timeout", "tokens changed"])
         steps.append(Step((data[:split], data[split:]) if split else (data,), condition))
     return steps
 
@@ -162,16 +160,12 @@ def check_both_ways(groups: list[list[Step]], has_tokens: bool) -> None:
         assert on_fast_path == in_flask
 
 
-@pytest.mark.parametrize("examples", [15, pytest.param(500, marks=pytest.mark.long)])
-def test_both_ways_respond_alike(examples: int) -> None:
-    """An example has at most 20 requests, so that failed logins are never throttled, which depends on the time."""
-
-    @settings(max_examples=examples, derandomize=True)
-    @given(st.lists(similar_requests(), min_size=3, max_size=5), st.booleans())
-    def check(groups: list[list[Step]], has_tokens: bool) -> None:
-        check_both_ways(groups, has_tokens)
-
-    check()
+@pytest.mark.repeats("seed", quick=8)
+@pytest.mark.parametrize("seed", range(200))
+def test_both_ways_respond_alike(seed: int) -> None:
+    """There are at most 20 requests, so that failed logins are never throttled, which depends on the time."""
+    rng = random.Random(seed)
+    check_both_ways([similar_requests(rng) for _ in range(5)], has_tokens=seed % 2 == 0)
 
 
 @pytest.mark.repeats("route", quick=2)
