@@ -110,7 +110,7 @@ class ApiServer:
         port: int | None = None,
         native_port: int | None = None,
         security: Mapping[str, str] | None = None,
-        **settings: int,
+        **settings: int | str,
     ) -> None:
         """`security` has the settings for the [security] section, and `settings` those for [api]."""
         self.directory = Path(tempfile.mkdtemp(prefix="vdb", dir="/tmp"))

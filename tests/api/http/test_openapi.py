@@ -13,14 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import schemathesis
 from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
-from schemathesis.specs.openapi.checks import (
-    content_type_conformance,
-    response_schema_conformance,
-    status_code_conformance,
-)
 
 from tests.api.described import ARCHIVER_REPORT, DOCUMENT, ROUTES, SchemaCheckedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
@@ -33,12 +26,10 @@ from vaultdb.api.http.openapi import JSON
 from vaultdb.api.http.operations import batches, transactions
 from vaultdb.net import tokens
 
-SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
-CHECKS = (status_code_conformance, content_type_conformance, response_schema_conformance)
 MODELS = DOCUMENT["components"]["schemas"]
 ENDLESS = "/watch"
 INVENTED = ("/status", "/cluster/")
-"""The backends of `server` script these documents. test_a_real_node_answers_as_described checks the real ones."""
+"""The backends of `servers` script these documents. test_a_real_node_answers_as_described checks the real ones."""
 OPERATIONS = [
     (path, method.lower()) for path, operations in DOCUMENT["paths"].items() for method in operations if path != ENDLESS
 ]
@@ -62,29 +53,42 @@ def fast_path(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def server(fast_path: Any) -> Iterator[ApiServer]:
-    with closing(ApiServer(fast_path=fast_path)) as started:
-        yield started.wait_until_up()
+def servers() -> Iterator[list[ApiServer]]:
+    with closing(ApiServer(fast_path="true")) as fast, closing(ApiServer(fast_path="false")) as slow:
+        yield [fast.wait_until_up(), slow.wait_until_up()]
 
 
+@pytest.fixture(scope="module")
+def schema() -> Any:
+    import schemathesis  # It is slow to import, and no quick test needs it.
+
+    return schemathesis.openapi.from_dict(DOCUMENT)
+
+
+@pytest.mark.long
 @pytest.mark.system
-@pytest.mark.usefixtures("backends")
 @pytest.mark.parametrize(("path", "method"), OPERATIONS)
-@pytest.mark.parametrize("examples", [1, pytest.param(25, marks=pytest.mark.long)])
-def test_the_server_is_as_described(server: ApiServer, path: str, method: str, examples: int) -> None:
-    operation = SCHEMA[path][method]
+def test_the_server_is_as_described(servers: list[ApiServer], schema: Any, path: str, method: str) -> None:
+    """Each request goes to a server with the fast path and to one without, because generating it takes longest."""
+    from schemathesis.specs.openapi import checks
 
-    @settings(
-        max_examples=examples, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck)
-    )
-    @given(data=st.data())
-    def explore(data: Any) -> None:
-        case = data.draw(operation.as_strategy())
-        response = case.call(base_url=f"http://127.0.0.1:{server.port}", timeout=PATIENCE_S)
-        assert response.status_code != 500, response.text
-        case.validate_response(response, checks=CHECKS[:2] if path.startswith(INVENTED) else CHECKS)
+    selected = [checks.status_code_conformance, checks.content_type_conformance]
+    if not path.startswith(INVENTED):
+        selected.append(checks.response_schema_conformance)
 
+    @settings(max_examples=25, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
+    @given(case=schema[path][method].as_strategy())
+    def explore(case: Any) -> None:
+        for one in servers:
+            response = case.call(base_url=f"http://127.0.0.1:{one.port}", timeout=PATIENCE_S)
+            assert response.status_code != 500, response.text
+            case.validate_response(response, checks=selected)
+
+    for one in servers:
+        one.backends.reset()
     explore()
+    for one in servers:
+        assert one.request("GET", "/health/live").status == 200, "the server did not survive"
 
 
 def fields_of(schema: Any) -> set[str]:
@@ -108,7 +112,8 @@ def test_every_field_that_an_error_can_have_is_described() -> None:
         keyword.arg
         for part in ("api", "kv")
         for path in (source / part).rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if ".naming(" in (text := path.read_text(encoding="utf-8")) or "Failed(" in text
+        for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Call) and ast.unparse(node.func).endswith((".naming", "Failed"))
         for keyword in node.keywords
         if keyword.arg
