@@ -70,7 +70,7 @@ _RELEASE_TESTS = (
 """The long tests in these folders and files, and those with one of `_RELEASE_FIXTURES`, get the marker `release`."""
 _RELEASE_FRONTENDS = ("service", "tls")
 """The front ends over which only `make test-release` repeats the tests of the HTTP API."""
-_PROGRAM_TESTS = tuple(f"tests/released/test_{name}.py" for name in ("http", "pages", "rolling_upgrade"))
+_PROGRAM_TESTS = tuple(f"tests/released/test_{name}.py" for name in ("http", "pages", "programs", "rolling_upgrade"))
 """In these files, the releases between the oldest and the newest wait for `make test-release`. The data of all releases
 is always tested.
 """

@@ -386,14 +386,15 @@ def test_a_very_slow_client_is_dropped(
     """
     seconds = 0.0
     monkeypatch.setattr(backups, "monotonic_ns", lambda: int(seconds * NS_PER_S))
-    monkeypatch.setattr(backups, "CHUNK_BYTES", 4 * limits.MIB)
-    manifest, _ = sealed(tmp_path / "made", 160 * limits.MIB)
+    monkeypatch.setattr(backups, "SLOW_CLIENT_GRACE_S", 3)
+    monkeypatch.setattr(backups, "CHUNK_BYTES", limits.MIB // 5)
+    manifest, _ = sealed(tmp_path / "made", 8 * limits.MIB)
     sent_bytes = 0
     with contextlib.nullcontext() if is_sent else pytest.raises(Unavailable, match="too slow: it read only"):
         for chunk in Backup(tmp_path / "made", manifest, lambda: None).chunks():
             sent_bytes += len(chunk)
             seconds = sent_bytes / rate_bytes_per_s
-    assert is_sent or backups.SLOW_CLIENT_GRACE_S <= seconds < backups.SLOW_CLIENT_GRACE_S + 10
+    assert is_sent or backups.SLOW_CLIENT_GRACE_S <= seconds < backups.SLOW_CLIENT_GRACE_S + 0.5
 
 
 def test_a_full_disk_ends_it(tmp_path: Path) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import shutil
 import sys
+import tempfile
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -28,15 +30,33 @@ def node(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         yield cluster
 
 
-def test_a_generated_client_compiles_strictly_and_runs_a_transaction(node: LocalCluster, tmp_path: Path) -> None:
+@cache
+def compiled_client(document: bytes, parent: Path) -> Path:
+    """Generate and compile a client once for each distinct document, and return its directory."""
+    directory = Path(tempfile.mkdtemp(dir=parent))
     for name in ("package.json", "transfer.ts"):
-        shutil.copy(Path(__file__).parent / "typescript" / name, tmp_path)
-    (tmp_path / "node_modules").symlink_to(MODULES)
-    (tmp_path / "openapi.json").write_bytes(node.request(0, "GET", "/openapi.json").body)
-    run(MODULES / ".bin" / "openapi-typescript", "openapi.json", "--output", "vaultdb.ts", cwd=tmp_path)
-    run(MODULES / ".bin" / "tsc", "--strict", "--module", "nodenext", "transfer.ts", cwd=tmp_path)
+        shutil.copy(Path(__file__).parent / "typescript" / name, directory)
+    (directory / "node_modules").symlink_to(MODULES)
+    (directory / "openapi.json").write_bytes(document)
+    run(MODULES / ".bin" / "openapi-typescript", "openapi.json", "--output", "vaultdb.ts", cwd=directory)
+    run(
+        MODULES / ".bin" / "tsc",
+        "--strict",
+        "--skipDefaultLibCheck",
+        "--module",
+        "nodenext",
+        "transfer.ts",
+        cwd=directory,
+    )
+    return directory
+
+
+def test_a_generated_client_compiles_strictly_and_runs_a_transaction(
+    node: LocalCluster, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    directory = compiled_client(node.request(0, "GET", "/openapi.json").body, tmp_path_factory.getbasetemp())
     program = f"import {{ main }} from './transfer.js'; await main('http://{node.host}:{node.base_port}')"
-    assert run("node", "--input-type=module", "--eval", program, cwd=tmp_path, NO_COLOR="1").splitlines() == [
+    assert run("node", "--input-type=module", "--eval", program, cwd=directory, NO_COLOR="1").splitlines() == [
         "true 70 false",
         "true 70 true",
         "false 70 false",

@@ -40,7 +40,7 @@ class _Answer(BaseHTTPRequestHandler):
 def nodes() -> Iterator[list[Node]]:
     found = [Node(), Node()]
     for node in found:
-        threading.Thread(target=node.serve_forever, daemon=True).start()
+        threading.Thread(target=node.serve_forever, args=(0.02,), daemon=True).start()
     yield found
     for node in found:
         node.shutdown()

@@ -86,10 +86,10 @@ def test_programs_that_have_loaded_vaultdb_can_run_pytest(tmp_path: Path) -> Non
     (installed / "entry_points.txt").write_text("[pytest11]\nvaultdb = vaultdb.testing.plugin\n")
     (installed / "RECORD").write_text("vaultdb/__init__.py,,\nvaultdb/testing/plugin.py,,\n")
     (tmp_path / "test_vault.py").write_text("def test(vault):\n    assert vault.get('a') is None\n")
-    program = "import sys, vaultdb, pytest; sys.exit(pytest.main(['-q', '-W', 'error', '-p', 'no:cacheprovider']))"
+    program = "import sys, vaultdb, pytest; sys.exit(pytest.main())"
     path = os.pathsep.join([str(tmp_path), str(PROJECT)])
     done = subprocess.run(
-        [sys.executable, "-c", program],
+        [sys.executable, "-c", program, "-q", "-W", "error", "-p", "no:cacheprovider", *_WITHOUT_OTHER_PLUGINS],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": path},
         capture_output=True,

@@ -38,9 +38,11 @@ ARGUMENTS: dict[str, Any] = {
 def test_a_right_allows_its_operations_and_no_others(right: str) -> None:
     """The operations are taken from `Node`, so a new one fails this test until it checks a right."""
 
+    inner = mock.AsyncMock()
+    inner.status.return_value = {}
+
     async def reaches_the_node(name: str) -> bool:
-        inner = mock.AsyncMock()
-        inner.status.return_value = {}
+        inner.reset_mock()
         principal = Principal(AccessToken("desk", "", Rights(may=frozenset({right})), 0, 0))
         method = getattr(AuthorizedNode(inner, principal, FixedTokens()), name)
         try:

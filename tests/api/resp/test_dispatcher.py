@@ -11,7 +11,7 @@ import pytest
 
 from tests.api.conversation import turns
 from tests.api.node import LoopNode
-from tests.api.resp.client import Client, connections_of, scenario
+from tests.api.resp.client import Client, PatientClient, connections_of, scenario
 from tests.api.resp.wire import Request, encoded, replies_of
 from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
@@ -214,7 +214,9 @@ def test_reads_continue_after_a_partial_result_or_a_forbidden_key() -> None:
 
 
 @pytest.mark.repeats("seed")
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 20))])
+@pytest.mark.parametrize(
+    "seed", [*range(8), *(pytest.param(seed, marks=(pytest.mark.long, pytest.mark.release)) for seed in range(8, 20))]
+)
 def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
     """Promise: batching does not change any reply. Planted bugs: caching the value of a replayed write; caching the
     first of two values that one command gives a key.
@@ -244,7 +246,7 @@ def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
         )
 
     async def run() -> None:
-        together, apart = Client(), Client()
+        together, apart = Client(), PatientClient()
         for _ in range(50):
             requests = [request() for _ in range(rng.randrange(1, 30))]
             one_by_one = [(await apart.ask(one))[0] for one in requests]
@@ -600,14 +602,16 @@ def test_randomkey_can_return_any_key(monkeypatch: pytest.MonkeyPatch) -> None:
     random.seed(7)
 
     async def run() -> None:
-        client = Client()
+        client = PatientClient()
         assert await client.ask(("RANDOMKEY",)) == [None]
         keys = [b"key:%03d" % number for number in range(40)] + [b"key:7%d" % number for number in range(9)]
         keys += [b"key", b"z", b"\0", b"\xff", b"\xff\xff\xff"]
         await client.ask(("MSET", *(word for key in keys for word in (key, b""))))
-        samples = Counter([(await client.ask(("RANDOMKEY",)))[0] for _ in range(5_000)])
+        samples: Counter[bytes] = Counter()
+        while len(samples) < len(keys) and samples.total() < 5_000:
+            samples.update(await client.ask(("RANDOMKEY",)))
         assert samples.keys() == set(keys)
-        assert max(samples.values()) < 2_500
+        assert max(samples.values()) < samples.total() / 2
 
     scenario(run)
 

@@ -57,7 +57,7 @@ class Proxy(BaseHTTPRequestHandler):
 @pytest.fixture
 def proxy(address: str) -> Iterator[str]:
     with ThreadingHTTPServer(("127.0.0.1", 0), type("ProxyOfNode", (Proxy,), {"node": address})) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield f"127.0.0.1:{server.server_port}"
         server.shutdown()
 
