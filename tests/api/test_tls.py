@@ -105,6 +105,7 @@ def own(keys: Path) -> Iterator[ApiServer]:
         server.close()
 
 
+@pytest.mark.long
 def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path) -> None:
     """Open connections keep working, and an invalid file is ignored. Planted bug: the TLS context is created only
     once.

@@ -48,6 +48,7 @@ def test_a_deletion_that_a_read_has_seen_advances_the_session(client: Any) -> No
             assert client._calls.executor.level("session").min_revision >= deleted
 
 
+@pytest.mark.long
 def test_a_batch_can_be_any_size(client: Any) -> None:
     with client.batch() as batch:
         for number in range(2_100):

@@ -72,7 +72,7 @@ def test_invalid_options_are_refused(any_client: Any, option: str) -> None:
         pytest.fail("the block was entered")
 
 
-@pytest.mark.repeats("any_client")
+@pytest.mark.long
 @pytest.mark.parametrize(("keys", "size"), [(limits.COMMAND_OPERATIONS_MAX + 1, 1), (5, limits.VALUE_BYTES_MAX)])
 def test_more_than_one_command_can_hold(any_client: Any, keys: int, size: int) -> None:
     values = {str(number): b"x" * size for number in range(keys)}

@@ -371,6 +371,7 @@ def test_trim_leaves_a_tape_whose_entries_sort_among_its_own(client: Any, monkey
     assert [entry.key for entry in client.scan(tape)] == [key(number, tape + "0") for number in range(1, 31)]
 
 
+@pytest.mark.long
 def test_trim_deletes_more_than_fits_into_a_transaction(vault: Client[bytes]) -> None:
     fill(vault, 1_500)
     for _ in range(18):

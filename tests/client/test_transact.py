@@ -265,6 +265,7 @@ def test_misuse_is_refused(memory_node: MemoryNode) -> None:
             client.transact(lambda tx: next(iter(tx.scan())))
 
 
+@pytest.mark.long
 def test_the_tasks_of_one_client_take_turns_even_if_some_are_cancelled(memory_node: MemoryNode) -> None:
     runs: list[int] = []
     tasks: list[asyncio.Task[None]] = []

@@ -51,6 +51,7 @@ CLIENTS = {
 }
 
 
+@pytest.mark.repeats("name")
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.long if "apt" in CLIENTS[name].install else ()) for name in CLIENTS]
 )

@@ -137,7 +137,7 @@ def test_a_part_with_too_many_arrays_is_refused_before_it_is_decoded(monkeypatch
 NAMES = [str(number) for number in range(1, 10_001)]
 
 
-@pytest.mark.repeats("kind", "elements")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "elements"),
     [

@@ -405,6 +405,7 @@ def test_old_data_keeps_its_age(script: ScriptedCluster) -> None:
     assert node["writes_per_s"] is None
 
 
+@pytest.mark.long
 def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """However long a monitor runs, it keeps at most 15 minutes of samples and 500 events in memory."""
     assert (limits.HISTORY_MS // limits.POLL_MS_MIN, limits.EVENTS_MAX) == (3600, 500)

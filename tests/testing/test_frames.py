@@ -54,6 +54,7 @@ def test_numbers_of_other_programs_are_exact(client: Client[str]) -> None:
     assert frames.read(client.scan("trades/"), {"price": Decimal})["price"].item() == Decimal("187.4400000000000000001")
 
 
+@pytest.mark.long
 def test_many_rows_go_in_several_requests(client: Client[str]) -> None:
     """The frame has more rows than fit in one request."""
     frame = pd.DataFrame({"n": range(12_345)}, index=[f"n/{n:06}" for n in range(12_345)])

@@ -85,6 +85,7 @@ def test_reading_ahead_uses_at_most_one_second_of_the_allowance(node: MemoryNode
             assert consumer.commit()
 
 
+@pytest.mark.long
 def test_a_deletion_that_stops_halfway_reports_its_progress(node: MemoryNode, desk: Client[bytes]) -> None:
     for _ in range(2):
         desk.txn(then=[Key("t/").append(b"")] * 5_501, once=False)

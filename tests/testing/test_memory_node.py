@@ -172,6 +172,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.long
 def test_a_fork_never_waits_for_the_threads_of_its_parent() -> None:
     """The child process collects garbage, uses the node and leaves the `with` block. Planted bugs: a closed node leaves
     its database to the garbage collector; `advance` or `close` waits for the node's thread.

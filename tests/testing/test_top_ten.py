@@ -47,6 +47,7 @@ def test_a_number_that_would_not_sort_is_refused(client: Client[str], number: in
     assert not list(client.scan("ranking/"))
 
 
+@pytest.mark.long
 def test_many_writers_lose_nothing_and_readers_see_each_name_once(client: Client[str]) -> None:
     """Each trade is reported by all four writers, and must be counted once."""
     generator = random.Random(1)

@@ -87,6 +87,7 @@ def test_a_large_range_is_estimated_with_bounded_work(large: Client[str], monkey
     assert found.accuracy == "estimate"
 
 
+@pytest.mark.long
 def test_an_incomplete_sample_gives_lower_bounds(node: MemoryNode, large: Client[str]) -> None:
     node._storage._engine.key_count = count = key_count.KeyCount(is_complete=False)
     assert large.usage().accuracy == "at_least"
@@ -94,7 +95,7 @@ def test_an_incomplete_sample_gives_lower_bounds(node: MemoryNode, large: Client
     assert large.usage("c/").accuracy == "exact"
 
 
-@pytest.mark.repeats("limit")
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [700, 1_000])
 def test_pages_by_name_list_every_entry_once(large: Client[str], limit: int) -> None:
     names, start = [], ""

@@ -71,7 +71,7 @@ def check_chain(watcher: Watcher, position: int) -> None:
             reached = event.id
 
 
-@pytest.mark.repeats("back", quick=2)
+@pytest.mark.repeats("back")
 @pytest.mark.parametrize("back", [0, 1, 499, 500, 501, 3_000])
 def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
     """Promise: no change is missing, duplicated or out of order while a watch moves from history pages to the ring and
@@ -584,6 +584,7 @@ def text_bytes(hub: watches.WatchHub) -> tuple[int, int]:
     return sum(len(frame.encoded or b"") for frame in frames), hub.encoded.cached_bytes + hub.encoded.borrowed_bytes
 
 
+@pytest.mark.long
 def test_serialised_data_is_bounded_across_all_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: memory does not grow with the number of ranges that match a large value. Planted bugs: each channel
     keeps its own encoded copy; the byte count is not reduced when a frame leaves the ring.
@@ -611,6 +612,7 @@ def test_serialised_data_is_bounded_across_all_ranges(monkeypatch: pytest.Monkey
     run()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("conflate", [False, True])
 def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     monkeypatch: pytest.MonkeyPatch, conflate: bool

@@ -370,6 +370,7 @@ def test_pipelined_requests_are_answered_in_order(server: ApiServer, backends: B
     assert [backends.data[b"k%d" % i][1] for i in range(10)] == list(range(1, 11))
 
 
+@pytest.mark.long
 def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, backends: Backends) -> None:
     writes = b"".join(put(f"k{i}", "Content-Length: 1\r\n", b"v") for i in range(300))
     received = exchange(server, writes + b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n" * 500)

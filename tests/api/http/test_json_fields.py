@@ -158,7 +158,7 @@ LARGEST = {
 }
 
 
-@pytest.mark.repeats("target")
+@pytest.mark.long
 @pytest.mark.parametrize("target", LARGEST)
 @pytest.mark.parametrize(
     ("head", "item"),
@@ -212,6 +212,7 @@ def test_brackets_in_strings_are_not_nesting() -> None:
     assert parse_pairs(b'{"a": "%b"}' % (b"[{" * 200_000)) == [(b"a", b"[{" * 200_000)]
 
 
+@pytest.mark.long
 def test_the_largest_legal_bodies_are_read() -> None:
     """Catches: the preliminary count of items rejects a valid body."""
     put = {"put": "k" * 20, "value": 'a "quoted", value' * 20, "lease": "1f"}

@@ -184,8 +184,8 @@ def test_the_tables_have_every_command_for_collections():
     assert {name for name, one in COMMANDS.items() if one.is_for_collections or one.group == "hash"} <= names
 
 
+@pytest.mark.long
 @pytest.mark.sources
-@pytest.mark.repeats("is_stored")
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("is_stored", [True, False], ids=["stored", "after other calls in its transaction"])
 @pytest.mark.parametrize(("table", "factor"), [(LOGARITHMIC, 3), (LINEAR, 25)], ids=["logarithmic", "linear"])

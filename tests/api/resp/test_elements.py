@@ -130,6 +130,7 @@ def test_an_export_is_imported_unchanged(node, wire, tmp_path):
     assert [(line["value"], line["redis_string"]) for line in map(json.loads, lines)] == [('{"f":"1"}', True)] * 2
 
 
+@pytest.mark.long
 def test_an_export_shows_one_revision(node, wire):
     """The first key fills the socket's buffers, so the node reads the second only after it has changed."""
 

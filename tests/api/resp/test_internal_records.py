@@ -82,6 +82,7 @@ def test_subscribers_are_disconnected_while_a_renewal_is_unanswered(monkeypatch:
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prefix", ["", "__keyspace@0__:"])
 def test_the_subscribers_of_other_channels_cause_no_work(prefix: str) -> None:
     def lines(subscribers: int) -> int:

@@ -30,6 +30,7 @@ def test_a_pipeline_of_hash_commands_is_one_commit() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.repeats("seed")
 @pytest.mark.parametrize("seed", range(3))
 def test_a_merged_pipeline_replies_as_its_commands_one_by_one(seed: int) -> None:
     rng = random.Random(seed)
@@ -45,6 +46,7 @@ def test_a_merged_pipeline_replies_as_its_commands_one_by_one(seed: int) -> None
     asyncio.run(run())
 
 
+@pytest.mark.long
 def test_a_pipeline_that_is_too_large_for_one_commit_is_halved() -> None:
     async def run() -> None:
         client = PatientClient()
@@ -135,6 +137,7 @@ def test_transactions_with_one_key_in_common_are_merged() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_transactions_on_random_keys_neither_deadlock_nor_fail(nodes: int) -> None:
     rng = random.Random(nodes)

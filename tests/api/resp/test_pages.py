@@ -135,6 +135,7 @@ async def test_a_purge_removes_the_pages_of_an_overwritten_collection(port):
     assert not port.pages
 
 
+@pytest.mark.long
 @with_list
 async def test_renamed_and_copied_collections_outlive_their_sources(port):
     before = port.pages
@@ -204,7 +205,7 @@ async def test_a_handler_runs_once_in_bounded_memory_however_many_pages_it_misse
     assert 0 < len(pages.CACHE._pages) < 20
 
 
-@pytest.mark.repeats("read")
+@pytest.mark.long
 @pytest.mark.parametrize("read", [("LRANGE", "l", 0, -1), ("EVAL_RO", "return redis.call('LRANGE', 'l', 0, -1)", 0)])
 @with_list
 async def test_a_long_read_finishes_beside_a_writer(port, monkeypatch, read):
@@ -219,6 +220,7 @@ async def test_a_long_read_finishes_beside_a_writer(port, monkeypatch, read):
     assert port.node.backends._open()[1]._reads.statistics()["scans"]["views"] == 0
 
 
+@pytest.mark.long
 @with_list
 async def test_a_script_finds_undeclared_keys_in_pages(port):
     script = "for i = 1, 30 do redis.call('INCR', redis.call('LINDEX', 'l', 30 * i)) end return redis.call('RPOP', 'l')"
@@ -256,7 +258,7 @@ async def test_a_resent_pop_is_not_repeated_after_a_restart_of_its_attempt(port,
     assert await port.ask_all(request, ("LLEN", "l")) == [ITEMS[0], len(ITEMS) - 1]
 
 
-@pytest.mark.repeats("step")
+@pytest.mark.repeats("step", "fault")
 @pytest.mark.parametrize("step", range(4))
 @pytest.mark.parametrize("fault", ["conflict", "delete", "lost", "late"])
 @with_list

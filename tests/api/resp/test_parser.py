@@ -82,6 +82,7 @@ def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
         assert read(*pieces) == (requests, ""), pieces
 
 
+@pytest.mark.long
 def test_many_inline_commands_between_arrays_are_parsed_quickly() -> None:
     """Promise: hiredis is not fed all the remaining input again after each line."""
     count = 10_000

@@ -152,6 +152,7 @@ async def test_a_script_fetches_the_pages_of_many_members_in_batches(port):
     assert await port.ask("GET", "count") == b"200"
 
 
+@pytest.mark.long
 @with_port
 async def test_a_script_fetches_the_pages_of_many_collections_in_batches(port):
     await port.ask_all(*[("RPUSH", key, *MEMBERS[key : key + 30]) for key in range(150)])
@@ -160,6 +161,7 @@ async def test_a_script_fetches_the_pages_of_many_collections_in_batches(port):
     assert port.round_trips < 75 < 150 <= port.fetched
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "reaction",
     [

@@ -84,6 +84,7 @@ def test_a_key_that_the_token_may_only_read_is_held_too(attempts: list[TxnAttemp
     with_ports(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["redis.call('RPUSH', 'book', price)", "1"], ids=["writes", "only reads"])
 def test_a_script_finishes_beside_a_feed_of_an_undeclared_key(run: Run, jobs: list[ScriptJob], ending: str) -> None:
     async def scenario(client: Client) -> None:
@@ -217,6 +218,7 @@ def test_a_delayed_move_costs_no_other_waiter_its_place(monkeypatch: pytest.Monk
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.sources
 @pytest.mark.parametrize("places", [10, 200], ids=["most have no place", "all have a place"])
 def test_a_large_push_does_not_make_all_waiters_compete(monkeypatch: pytest.MonkeyPatch, places: int) -> None:

@@ -42,6 +42,7 @@ def test_resp_and_http_share_the_same_keys(own: ApiServer) -> None:
     wire.close()
 
 
+@pytest.mark.long
 def test_http_is_served_even_if_the_resp_port_is_in_use() -> None:
     """Promise: such a node starts and reports the problem, because older configurations name a native port that was
     never opened. Once the port is free, it is served.

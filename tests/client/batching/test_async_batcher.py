@@ -96,6 +96,7 @@ def test_each_call_has_its_own_outcome(address: str) -> None:
         ]
 
 
+@pytest.mark.long
 def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: str) -> None:
     values = {f"large/{number}": b"%d" % number * 1_000_000 for number in range(9)}
     with Client(address) as client:

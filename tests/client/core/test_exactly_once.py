@@ -129,14 +129,14 @@ class World:
         self._cluster.now_ns += int(ms * NS_PER_MS)
 
 
-@pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in (50, 100, 150))])
-def test_every_write_happens_once(first: int) -> None:
+@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 200), marks=pytest.mark.long)], ids=str)
+def test_every_write_happens_once(seeds: range) -> None:
     """Planted bugs in vaultdb/client: each attempt gets a new WriteId; a new session is opened after any unknown
     outcome; a sequence number is released while an attempt that uses it may still get a reply. Each of these causes
     duplicate sums, or increments that no writer knows about.
     """
     undecided = 0
-    for seed in range(first, first + 50):
+    for seed in seeds:
         world = World(seed)
         counted = world.run()
         assert len(set(world.sums)) == len(world.sums), f"seed {seed}: two writes were told the same sum"

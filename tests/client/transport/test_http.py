@@ -201,5 +201,6 @@ def bytes_allocated_per_byte_of_a_large_event() -> float:
     return allocated / len(text)
 
 
+@pytest.mark.long
 def test_a_large_event_is_not_copied_for_each_of_its_parts(fresh_process: Executor) -> None:
     assert fresh_process.submit(bytes_allocated_per_byte_of_a_large_event).result() < 20

@@ -49,6 +49,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
     asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
 
 
+@pytest.mark.long
 def test_leftovers_of_scripts_do_not_reduce_the_memory_of_later_ones() -> None:
     """Together, the scripts' source texts exceed the memory limit of one script."""
     runner = JobExecutor()
@@ -111,6 +112,7 @@ def test_a_runner_logs_like_the_other_processes(capfd: pytest.CaptureFixture[str
     assert plain == usual
 
 
+@pytest.mark.long
 def test_the_process_imports_little(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     """Every node has this process. Modules that it needs only for annotations belong under TYPE_CHECKING."""
 
@@ -133,6 +135,7 @@ def _replace_lupa(monkeypatch: pytest.MonkeyPatch, directory: Path, source: str)
     monkeypatch.setenv("PYTHONPATH", str(directory))
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_node_waits_for_the_process_and_serves_if_it_fails(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     _replace_lupa(monkeypatch, tmp_path, "raise ImportError('Lua is broken')")
@@ -144,6 +147,7 @@ def test_a_node_waits_for_the_process_and_serves_if_it_fails(monkeypatch: pytest
             assert f"{CANNOT_START} it exited unexpectedly" in wire.ask("EVAL", "return 1", 0)
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_node_can_stop_while_it_waits_for_the_process(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     _replace_lupa(monkeypatch, tmp_path, HANG)
