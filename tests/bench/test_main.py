@@ -35,6 +35,8 @@ def test_an_unknown_name_is_an_error(capsys: pytest.CaptureFixture[str]) -> None
     assert "There is no benchmark 'no-such-name'" in capsys.readouterr().err
 
 
+@pytest.mark.long
+@pytest.mark.ci
 def test_options_and_exit_status_are_passed_through() -> None:
     command = [sys.executable, "-m", "bench", "checkers", "tests/bench/checkers/histories/stale_read-bad.log"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)

@@ -133,6 +133,8 @@ def node(keys: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.system
+@pytest.mark.long
+@pytest.mark.ci
 def test_a_node_exports_every_referenced_metric(node: LocalCluster, keys: Path) -> None:
     """The labels that the queries select must exist too, except on metrics that a healthy node does not export."""
     request = urllib.request.Request(

@@ -52,6 +52,8 @@ def test_the_tools_for_tests_work(tmp_path: Path) -> None:
     run(sys.executable, "-c", program, cwd=tmp_path, PYTHONPATH=MACOS)
 
 
+@pytest.mark.long
+@pytest.mark.ci
 def test_every_command_can_be_loaded(tmp_path: Path) -> None:
     """Shell completion loads all commands."""
     program = "from vaultdb.cli import cli\nfor name in cli.list_commands(None): cli.get_command(None, name)"

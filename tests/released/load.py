@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from tests.api.resp.wire import Wire
 from tests.processes import wait_until
 from tests.system.test_archive import report_of, wait_for_report
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _STEPS_PER_S = 30
 
@@ -29,6 +30,7 @@ class Load:
         self._rounds = dict.fromkeys(self._locks, 0)
         self._paused = ()
         self._stop = threading.Event()
+        self._awaited = threading.Event()
 
     def __enter__(self):
         self._stop.clear()
@@ -65,14 +67,19 @@ class Load:
                     worker.result()
             return all(self._rounds[one] > rounds + 1 for one, rounds in before.items())
 
+        self._awaited.set()
         wait_until(has_progressed, "every step is repeated on every node")
+        self._awaited.clear()
 
     def _work(self, node, step):
         while not self._stop.wait(len(self._locks) / _STEPS_PER_S):
+            begun_ns = monotonic_ns()
             with self._locks[node, step]:
                 if node not in self._paused:
                     step(node)
                     self._rounds[node, step] += 1
+            # On a busy machine, the load must leave some processor time for the node that is starting.
+            self._awaited.wait(min(2 * (monotonic_ns() - begun_ns) / NS_PER_S, 5))
 
 
 @contextmanager
