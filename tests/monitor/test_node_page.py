@@ -82,7 +82,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
     """
     page = watched_page.page
     cluster.lose(4)
-    with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
+    with MonitorProcess(cluster.http_ports, free_port) as monitor:
         page.goto(monitor.url)
         watched_page.wait_for_text("#finding-list", "node4 is down")
         for scheme, width in (("light", 1440), ("dark", 390)):
@@ -105,7 +105,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         watched_page.wait_for_text("#lost", "The connection to the monitor is lost")
         watched_page.assert_accessible(f"without the monitor, {scheme}")
-    with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
+    with MonitorProcess(cluster.http_ports, free_port) as monitor:
         page.route("**/api/*", lambda route: route.fulfill(status=401))
         page.goto(f"{monitor.url}/?again")
         watched_page.wait_for_text("#login", "This cluster requires a token")
