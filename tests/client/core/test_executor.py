@@ -31,6 +31,7 @@ from vaultdb.client._core.requests import (
 )
 from vaultdb.client._core.sending.executor import SESSION_TTL_MS
 from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
+from vaultdb.client._transport.error_decoder import extension_error
 from vaultdb.config import ApiSettings
 from vaultdb.errors import (
     Busy,
@@ -164,6 +165,15 @@ def test_a_node_error_is_reported_rather_than_timeouts_of_other_nodes() -> None:
     cluster = Cluster(answering(answered(InsufficientStorage("the disk is full")), Unavailable("node1: refused")))
     with pytest.raises(InsufficientStorage):
         cluster.run(cluster.executor.write(WRITE, 30))
+
+
+@pytest.mark.parametrize(("status", "body"), [(302, b""), (403, b"no"), (400, b'{"detail":"no","code":"bad_request"}')])
+def test_a_retry_that_an_extension_refuses_leaves_the_write_undecided(status: int, body: bytes) -> None:
+    refusal = extension_error(status, body, None)
+    for replies, expected in (([refusal], type(refusal)), ([Unknown("the reply was lost"), refusal], Undecided)):
+        cluster = Cluster(answering(*replies))
+        with pytest.raises(expected, match="an extension"):
+            cluster.run(cluster.executor.write(WRITE, 30))
 
 
 def test_a_waiting_call_reports_why_it_waits(caplog: pytest.LogCaptureFixture) -> None:

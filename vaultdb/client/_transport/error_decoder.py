@@ -79,7 +79,7 @@ def extension_error(status: int, body: bytes, retry_after: str | bytes | None) -
     with contextlib.suppress(ValueError, TypeError, LookupError, RecursionError):
         problem = json.loads(body)
         detail, document = f"{detail}: {problem['detail']}", document | problem
-    return decode_http_error(status, document | {"detail": detail}, retry_after)
+    return decode_http_error(status, document | {"detail": detail}, retry_after).naming(extension=True)
 
 
 def strip_batch_position(error: VaultError) -> None:

@@ -327,7 +327,7 @@ class RequestExecutor:
                 if type(request) is Batch:
                     answer = final_results(request, answer, unknown)
             except VaultError as error:
-                if unknown is not None and write_id is not None and isinstance(error, Unauthorized | Forbidden):
+                if unknown is not None and write_id is not None and _ignores_earlier_attempts(error):
                     raise undecided(unknown, error) from error
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
@@ -392,6 +392,11 @@ class RequestExecutor:
             for node in self.nodes.all:
                 node.in_flight.clear()  # those calls belong to the parent's threads
         return self._state
+
+
+def _ignores_earlier_attempts(error: VaultError) -> bool:
+    """Return whether this is a permanent refusal that a node sends without looking up the write's stored result."""
+    return isinstance(error, Unauthorized | Forbidden) or ("extension" in error.about and error.retry_after_s is None)
 
 
 def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
