@@ -157,8 +157,8 @@ class ReceivedSnapshots:
         dispose(self._directory / name)  # it has this name if `complete` failed after the rename
 
     def drop_partial(self, name: str) -> None:
-        if self._partial.pop(name, None) is not None:
-            self.discard(name)
+        self._partial.pop(name, None)  # It is not listed if `begin` has failed.
+        self.discard(name)
 
     def _drop(self, name: str) -> None:
         del self.sealed[name]
