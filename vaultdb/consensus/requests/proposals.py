@@ -123,13 +123,13 @@ class ProposalTable:
         return any(proposal.queued and PARKED < proposal.term < term for proposal in self._all.values())
 
     def sent(self, proposals: Iterable[PendingProposal], term: int) -> None:
-        """Mark `proposals` as sent to the leader of `term`.
+        """Mark the parked `proposals` as sent to the leader of `term`.
 
         From now on, their outcome can only be learned from the committed log or from a refusal by that leader.
         """
         for proposal in proposals:
-            if self._parked.pop(proposal.key, None) is not None:
-                self._parked_bytes -= len(proposal.payload)
+            del self._parked[proposal.key]
+            self._parked_bytes -= len(proposal.payload)
             proposal.term = term
 
     def refused(self, key: ProposalKey, term: int) -> bool:
