@@ -8,22 +8,27 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.consensus.cluster import PAYLOAD, Cluster, Member
+from tests.consensus.log_harness import Harness
 from vaultdb import limits
+from vaultdb.consensus.archiving import read_log
 from vaultdb.consensus.peers.format import (
     REFUSED_BUSY,
     REFUSED_LEADER,
     Forward,
     ForwardAnswer,
+    Offer,
     PeerFrame,
     PeerItem,
     decode,
 )
 from vaultdb.consensus.timers import NEVER
 from vaultdb.errors import BadRequest, CorruptData
+from vaultdb.raft.messages import AppendResponse, Heartbeat, VoteResponse
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire import ipc
@@ -574,3 +579,29 @@ def test_a_quiet_node_applies_in_steps_without_delaying_waiters(cluster: Cluster
     assert index not in leader.entries
     cluster.run(20)
     assert index in leader.entries
+
+
+@pytest.mark.sources
+def test_a_message_in_the_name_of_another_node_is_dropped(cluster: Cluster) -> None:
+    leader = cluster.elect()
+    sender, other = (member for member in cluster.members if member is not leader)
+    term = leader.raft.term
+    head = other.node.id, leader.node.id, term + 1
+    items: list[PeerItem] = [
+        Heartbeat(*head, 0, 0, 0),
+        AppendResponse(*head, True, 1, 0, 0),
+        VoteResponse(*head, False, False),
+        Offer(*head, 99, 1, b"", "a-1", {}),
+    ]
+    leader.driver.parts.snapshot_receiver = receiver = Mock()
+    for member, taken in ((sender, 0), (other, 1)):
+        leader.driver.dispatcher.on_frame(PeerFrame(member.sender, leader.node.id, items), cluster.now_ns)
+        assert (leader.raft.term, receiver.on_offer.call_count) == (term + taken, taken)
+
+
+def test_the_archiver_is_told_of_entries_that_were_cut(cluster: Cluster, tmp_path: Path) -> None:
+    harness = Harness(tmp_path / "log")
+    harness.begin_segment()
+    base = harness.cut(harness.log.last_index)
+    assert read_log(cluster.members[0].raft, harness.log, base - 1, base) is None
+    harness.close()

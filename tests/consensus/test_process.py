@@ -14,9 +14,11 @@ from vaultdb.config import Config, NodeAddress, RaftSettings
 from vaultdb.consensus import process
 from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.consensus.process import ConsensusProcess
+from vaultdb.errors import IoFailed
 from vaultdb.raft.messages import Heartbeat
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.wire import ipc
 
 
 @pytest.fixture
@@ -75,3 +77,22 @@ def test_time_advances_before_incoming_messages_are_handled(
         node._ticker._ticked_ns = now_ns
         node._run_once()
     assert results == [8, Heartbeat(1, 0, 1, 0, 0, 1)]
+
+
+@pytest.mark.sources
+def test_a_stalled_disk_ends_the_process(node: ConsensusProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node, "_stall_timeout_ms", 2_000)
+    with monkeypatch.context() as patches:
+        patches.setattr(node._writer, "busy_ms", lambda _: 2_001)
+        with pytest.raises(IoFailed, match="has not completed within 2 s"):
+            node._run_checks(monotonic_ns())
+
+
+@pytest.mark.sources
+def test_malformed_local_messages_are_dropped_and_counted(
+    node: ConsensusProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patches:
+        patches.setattr(node._waiter, "drain", lambda _: [[ipc.API, b"\xc1"], [ipc.API, b"\x90"]])
+        node._receive_local(monotonic_ns())
+    assert node.malformed_total == 2

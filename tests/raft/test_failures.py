@@ -855,3 +855,46 @@ def test_a_leader_that_lacks_a_committed_entry_is_a_broken_invariant() -> None:
     cluster[0].step(Append(1, 0, 1, 0, 0, 2, entries(1, 1, 1)))
     with pytest.raises(BrokenInvariant, match=r"committed log entry 2 \(stored term 1, received term 2"):
         cluster[0].step(Append(2, 0, 2, 0, 0, 0, entries(1, 1, 2)))
+
+
+def test_a_leader_stops_if_its_term_has_another_leader() -> None:
+    cluster = Cluster()
+    cluster.elect(0)
+    with pytest.raises(BrokenInvariant, match="two leaders, nodes 0 and 1"):
+        cluster.deliver(Heartbeat(1, 0, cluster[0].term, 0, 0, 0))
+
+
+def test_an_acknowledgement_beyond_the_log_commits_nothing() -> None:
+    cluster = Cluster()
+    cluster.elect(0)
+    term, index = cluster.propose(0, b"a")
+    cluster.deliver(AppendResponse(1, 0, term, True, index + 1, 0, 0))
+    assert cluster[0].commit_index == cluster[0].progress[1].match_index == index - 1
+
+
+@pytest.mark.parametrize(("granted_term", "counts"), [(2, False), (3, True), (4, False)])
+def test_a_pre_vote_counts_only_for_the_next_term(granted_term: int, counts: bool) -> None:
+    cluster = Cluster(logs=[[2]] * 3)
+    cluster.tick(0, count=20)
+    cluster.deliver(VoteResponse(1, 0, granted_term, True, True))
+    assert (cluster[0].role is Role.CANDIDATE, cluster[0].term) == (counts, 2 + counts)
+
+
+@pytest.mark.parametrize(("node", "peer"), [(0, 7), (1, 2)])
+def test_only_a_leader_notifies_of_commits_and_only_its_members(node: int, peer: int) -> None:
+    cluster = Cluster()
+    cluster.elect(0)
+    cluster[node].await_commit(peer)
+    cluster.process_readys(node)
+    assert cluster.wire == []
+
+
+def test_a_new_leader_appends_to_announce_a_commit_that_it_learned_from_storage() -> None:
+    """Storage has applied more than the restarted leader knows to be committed, and only one of four peers responds."""
+    cluster = Cluster(5, logs=[[1, 1]] * 5, hurries_commits=True)
+    cluster.tick(0, count=20)
+    cluster.settle(lambda message: not isinstance(message, Append) or message.dst == 1)
+    assert (cluster[0].role, cluster[0].commit_index) == (Role.LEADER, 0)
+    cluster.cut_log(0, 2)
+    cluster.settle(lambda message: isinstance(message, Append) and message.dst == 1)
+    assert cluster[1].commit_index == 2

@@ -358,3 +358,18 @@ def test_a_log_that_contradicts_itself_is_refused(state: RestoredState) -> None:
     """A node that has lost durable entries must not vote, because it may have acknowledged them (paper §5.2)."""
     with pytest.raises(CorruptData):
         RaftLog(state, SimulatedDisk(), MEMORY_BYTES)
+
+
+@pytest.mark.parametrize("advance", ["commit_to", "applied_to"])
+def test_no_watermark_passes_the_end_of_the_log(advance: str) -> None:
+    log = log_with(1, 1)
+    with pytest.raises(BrokenInvariant, match="the log ends at index 2"):
+        getattr(log, advance)(3)
+    assert (log.commit_index, log.applied_index) == (0, 0)
+
+
+def test_a_disk_that_returns_no_entries_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, disk = restored(1, 1)
+    monkeypatch.setattr(disk, "entries", lambda *_: [])
+    with pytest.raises(BrokenInvariant, match=r"wrong entries \(none\)"):
+        log.slice(1, 2, MEMORY_BYTES)

@@ -740,3 +740,10 @@ def test_a_thread_frees_the_space_of_a_removed_segment(tmp_path: Path, monkeypat
     with os.fdopen(fd, "rb") as file:
         assert file.read() == b"entries"
     assert (thread.call_args.kwargs["target"], thread.return_value.start.call_count) == (os.close, 1)
+
+
+def test_nothing_can_be_cut_while_the_newest_segment_overwrites_an_older_one(harness: Harness) -> None:
+    harness.begin_segment()
+    assert harness.log.highest_cut_index > 1
+    harness.append(entry(2, term=2))
+    assert harness.log.highest_cut_index == harness.cut(2) == 0

@@ -12,9 +12,11 @@ import pytest
 
 from tests.consensus.log_harness import Harness, change, entry, image_of, open_log
 from tests.consensus.power_cuts import restore
-from vaultdb.consensus.log.files import read_header, segment_path
+from vaultdb.consensus.log import format as fmt
+from vaultdb.consensus.log.files import has_been_written, read_header, segment_path
 from vaultdb.consensus.log.scrub import LogScrub, check_segment
-from vaultdb.errors import CorruptData
+from vaultdb.consensus.offline_log import open_offline_log
+from vaultdb.errors import CorruptData, IoFailed
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.state import HardState
 
@@ -215,3 +217,70 @@ def test_a_log_that_does_not_open_leaves_no_file_open(harness: Harness) -> None:
         with pytest.raises(CorruptData):
             open_log(harness.directory)
     assert len(os.listdir("/proc/self/fd")) <= before
+
+
+def test_the_scrub_reports_an_io_error_to_the_loop(tmp_path: Path) -> None:
+    scrub = LogScrub(tmp_path / "missing", 1 << 30)
+    scrub_until(scrub, "failure")
+    with pytest.raises(IoFailed, match="background check of the log failed: FileNotFoundError"):
+        scrub.check()
+
+
+def test_the_scrub_detects_a_segment_that_is_truncated_while_it_is_read(tmp_path: Path) -> None:
+    path = segment_path(tmp_path, 1)
+    path.write_bytes(fmt.encode_record(fmt.WRITE, bytes(1 << 19), 1, 0))
+    reading = check_segment(path, 1)
+    next(reading)
+    os.truncate(path, 100)
+    for check in (reading, check_segment(path, 1)):
+        with pytest.raises(CorruptData, match="damaged at offset 0"):
+            list(check)
+
+
+def test_io_errors_name_the_operation_that_failed(harness: Harness, tmp_path: Path) -> None:
+    harness.directory.rename(tmp_path / "moved")
+    harness.directory.touch()
+    with pytest.raises(IoFailed, match="cannot be opened: Not a directory"):
+        open_log(harness.directory)
+    with pytest.raises(IoFailed, match="cannot be written: Not a directory"):
+        harness.log.tail()
+    with pytest.raises(IoFailed, match="segment 1 cannot be read: Not a directory"):
+        harness.read_all()
+    with pytest.raises(IoFailed, match="segment 1 cannot be removed: Not a directory"):
+        harness.cut(11)
+    with pytest.raises(IoFailed, match="log cannot be read"), open_offline_log(harness.directory, "test", 3, tmp_path):
+        pass
+
+
+def test_a_log_with_a_damaged_header_is_not_taken_for_an_unused_one(harness: Harness) -> None:
+    first, *others = harness.files
+    for path in others:
+        path.unlink()
+    first.write_bytes(flipped(first.read_bytes(), 20))
+    assert has_been_written(harness.directory)
+
+
+@pytest.mark.parametrize(("keeps_header", "fault"), [(False, "damaged header"), (True, "segment 3 starts after index")])
+def test_a_closed_segment_that_lost_its_records_is_refused(harness: Harness, keeps_header: bool, fault: str) -> None:
+    os.truncate(harness.files[1], read_header(harness.directory, 2)[1] if keeps_header else 5)
+    with pytest.raises(CorruptData, match=fault):
+        open_log(harness.directory)
+
+
+def test_a_malformed_record_is_refused_although_its_checksum_is_valid(harness: Harness) -> None:
+    data = harness.files[0].read_bytes()
+    harness.files[0].write_bytes(data + fmt.encode_record(fmt.WRITE, b"short", 1, len(data)))
+    with pytest.raises(CorruptData, match=f"damaged at offset {len(data)}"):
+        open_log(harness.directory)
+
+
+@pytest.mark.parametrize("index", [0, 2])
+def test_a_record_that_is_out_of_sequence_is_refused_and_kept(tmp_path: Path, index: int) -> None:
+    open_log(tmp_path).close()
+    path = segment_path(tmp_path, 1)
+    data = path.read_bytes()
+    data += fmt.encode_write(HardState(1, 2, 0), [entry(index)], b"", 1, len(data))[0]
+    path.write_bytes(data)
+    with pytest.raises(CorruptData, match=f"out of sequence: found entry {index}"):
+        open_log(tmp_path)
+    assert path.read_bytes() == data

@@ -85,6 +85,8 @@ def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
     writer.submit(LogWrite(3, None, [entry(3)]))
     with pytest.raises(IoFailed):
         writer.completions()
+    with pytest.raises(IoFailed, match="Input/output error"):
+        writer.write_inline([LogWrite(4, None, [entry(2)])])
     writer.close()
 
 
@@ -183,3 +185,10 @@ def wait_for(writer: LogWriter, log: WriteAheadLog | None = None) -> list[int]:
         if log is not None and written is not None:
             log.written(written)
     return numbers
+
+
+def test_a_write_without_data_completes_without_a_sync(harness: Harness) -> None:
+    writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
+    assert writer.write_inline([LogWrite(7, None, [])]) == (7, None, 0)
+    assert writer.syncs_total == 0
+    writer.close()

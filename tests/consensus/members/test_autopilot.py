@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -12,6 +13,8 @@ from tests.consensus.members.test_membership import add_of, admin_request, forme
 from vaultdb import versions
 from vaultdb.config import ClusterSettings, NodePlacement
 from vaultdb.consensus.members.administration import CHANGE, MEMBERS, TRANSFER, UPGRADE
+from vaultdb.errors import Busy
+from vaultdb.raft.node import RaftNode
 
 SETTINGS = ClusterSettings(replace_after_ms=2_000, stable_ms=1_500, priority_pause_ms=5_000)
 ENOUGH_MS = 4_000
@@ -180,3 +183,15 @@ def test_a_manual_transfer_suspends_the_priorities_and_the_limits_apply(start):
     assert leader_after(cluster, 1_500) == 2
     admin_request(cluster, cluster.follower(), 3, TRANSFER, target)
     assert leader_after(cluster, 7_000) == target, "it has handed over within the last 30 s"
+
+
+@pytest.mark.sources
+def test_a_replacement_that_the_core_refuses_is_retried(start, monkeypatch):
+    cluster = start(VOTER, VOTER, VOTER, SPARE)
+    cluster.members[1].kill()
+    with monkeypatch.context() as patches, capture_logs() as lines:
+        patches.setattr(RaftNode, "propose_membership", refusing := Mock(side_effect=Busy("try again")))
+        assert voters_after(cluster, 3_000) == (0, 1, 2)
+    assert refusing.called
+    assert "voter replacement started" not in [line["event"] for line in lines]
+    assert voters_after(cluster, 1_500) == (0, 2, 3)

@@ -145,3 +145,13 @@ def test_whether_a_change_is_in_effect(fields: dict[str, Any], expected: bool) -
     assert changes.is_in_effect([fields], MEMBERSHIP, ROSTER) is expected
     assert changes.is_in_effect([fields, {"change": "promote", "id": 0}], MEMBERSHIP, ROSTER) is expected
     assert not changes.is_in_effect("nonsense", MEMBERSHIP, ROSTER)
+
+
+def test_the_spare_flag_must_be_a_boolean() -> None:
+    with pytest.raises(BadRequest, match='"spare" must be true or false'):
+        plan({**ADD, "spare": "yes"})
+
+
+@pytest.mark.parametrize("argument", [None, [7]])
+def test_a_malformed_retry_reuses_no_node_id(argument: Any) -> None:
+    assert not changes.reuses_node_id(argument, ROSTER)

@@ -168,3 +168,10 @@ def test_a_silent_node_that_accepts_connections_may_have_a_cluster(item: PeerIte
     assert "until it hears from node2, where connections are accepted" in three.description
     three.alive = {1}
     assert three.decide(100 * PATIENCE_NS) == Membership((0, 1, 2))
+
+
+@pytest.mark.parametrize(("me", "reason"), [(0, "a majority of the voters responds"), (2, "is a learner without data")])
+def test_a_cluster_with_learners_waits_for_its_voters(me: int, reason: str) -> None:
+    decision = FoundingDecision(me, {node: f"node{node}" for node in range(3)}, 0, PATIENCE_NS, learners=[2])
+    assert decision.decide(2 * PATIENCE_NS) is None
+    assert reason in decision.description

@@ -7,17 +7,19 @@ from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
 
 from tests.consensus.cluster import Cluster, Member
-from vaultdb import limits
-from vaultdb.consensus.members.administration import CHANGE, MEMBERS, MEMBERS_HERE, REQUESTS_MAX, TRANSFER
+from vaultdb import limits, versions
+from vaultdb.consensus.members.administration import CHANGE, MEMBERS, MEMBERS_HERE, REQUESTS_MAX, TRANSFER, UPGRADE
 from vaultdb.consensus.peers import roster as rosters
 from vaultdb.consensus.peers.format import Admin, AdminAnswer, Notice, PeerFrame, decode
-from vaultdb.errors import BadRequest
+from vaultdb.errors import BadRequest, Busy
 from vaultdb.raft.messages import NOBODY, Append, NodeId
+from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
@@ -715,3 +717,39 @@ def test_a_voter_that_missed_the_change_votes_for_a_new_member(cluster: Cluster,
         newcomer.start()
     cluster.run(10_000)
     assert newcomer.raft.role is Role.LEADER
+
+
+def test_the_target_of_a_transfer_must_be_a_node_id(cluster: Cluster) -> None:
+    _, message = admin_request(cluster, formed(cluster), 1, TRANSFER, "node1")
+    assert message == "the target of a leadership transfer must be a node id"
+
+
+@pytest.mark.sources
+def test_an_update_of_the_member_list_is_retried_after_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(1, tmp_path)
+    with monkeypatch.context() as patches:
+        patches.setattr(RaftNode, "propose_membership", refusing := Mock(side_effect=Busy("try again")))
+        cluster.until(lambda: refusing.called)
+        cluster.run(200)
+    assert refusing.call_count == 1
+    assert roster_of(formed(cluster)).cluster_id
+    cluster.close()
+
+
+def test_a_change_is_refused_if_a_transfer_outlasts_its_wait(cluster: Cluster) -> None:
+    leader, target = formed(cluster), cluster.follower().node.id
+    leader.driver.parts.administration._wait_ns = 0
+    cluster.isolated.add(target)
+    leader.raft.transfer_leadership(target)
+    assert "a leadership transfer is in progress" in admin_request(cluster, leader, 1, CHANGE, [add_of(3)])[1]
+
+
+@pytest.mark.sources
+def test_the_leader_refuses_an_upgrade_for_an_obstacle_that_only_it_sees(cluster: Cluster) -> None:
+    leader = formed(cluster)
+    for member in cluster.members:
+        administration = member.driver.parts.administration
+        obstacles = ["node9 is not responding"] if member is leader else []
+        status = administration._upgrade_status()._replace(in_use=versions.FIRST, obstacles=obstacles)
+        administration._upgrade_status = Mock(return_value=status)
+    assert "node9 is not responding" in admin_request(cluster, cluster.follower(), 1, UPGRADE)[1]

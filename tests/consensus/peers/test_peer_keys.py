@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import zmq
+from structlog.testing import capture_logs
 
 from bench.harness.ports import free_ports
 from tests.certificates import security_in
@@ -244,3 +245,17 @@ def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
 def test_secret_keys_are_not_leaked(nodes: Nodes) -> None:
     keys = PeerKeys(nodes.config.node(0))
     assert str(keys.listener_curve.secret) not in repr([keys.listener_curve, *keys.curves_for(1)])
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"), [(b"\xff", "not a UTF-8 text file"), (b"node1 AAAA", "line 1 must contain")]
+)
+def test_a_damaged_key_file_is_logged_once_and_the_old_keys_stay(nodes: Nodes, text: bytes, fault: str) -> None:
+    keys, path = PeerKeys(nodes.config.node(0)), Path(nodes.config.security.peers_file)
+    [key] = read_keys(path)["node1"]
+    path.write_bytes(text)
+    with capture_logs() as lines:
+        keys.reload()
+        keys.reload()
+    assert [fault in line["why"] for line in lines] == [True]
+    assert keys.owner(key) == "node1"

@@ -16,6 +16,7 @@ import zmq
 from bench.harness.partition import Partitions
 from bench.harness.ports import free_ports
 from tests.ipv6 import needs_ipv6
+from vaultdb import limits
 from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.peers import format as peer_format
 from vaultdb.consensus.peers.addresses import PeerAddress
@@ -436,3 +437,24 @@ def test_a_frozen_peer_shows_a_sign_of_life(pair: Pair) -> None:
         pair.buses[0].set_members(addresses, sender(0))
         pair.run_until(lambda: pair.buses[0].alive_since(0) == {7})
     assert pair.buses[0].connected == set()
+
+
+def test_a_full_frame_is_sent_before_more_items_are_added(pair: Pair) -> None:
+    assert pair.change(0) == ConnectionChange(1, True)
+    large = Forward(1, [(1, 1, False, bytes(limits.APPEND_BYTES_MAX + 1))])
+    pair.buses[0].send(1, large)
+    pair.buses[0].send(1, Floor(1, 2))
+    assert pair.received(1) == [(0, large)]
+    pair.buses[0].flush()
+    assert pair.received(1) == [(0, Floor(1, 2))]
+
+
+@pytest.mark.sources
+def test_a_full_cache_forgets_the_name_that_was_resolved_longest_ago(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "DNS_NAMES_MAX", 2)
+    resolver = PeerResolver(lambda _: ["127.0.0.1"])
+    for host in "abac":
+        resolver.look_up(host)
+        assert SocketPoller(descriptors=[resolver.fd]).wait(PATIENCE_MS)
+        assert resolver.collect_results() == {host}
+    assert [host for host in "abc" if resolver.addresses(host)] == ["a", "c"]

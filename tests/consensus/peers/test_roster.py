@@ -192,3 +192,26 @@ def test_a_learner_has_caught_up_once_it_may_be_promoted(
         caught_up_from=95,
     )
     assert document["members"][2]["caught_up"] is caught_up
+
+
+@pytest.mark.parametrize("context", ["{", "[]"])
+def test_no_versions_are_read_from_a_damaged_context(context: str) -> None:
+    with pytest.raises(CorruptData):
+        rosters.versions_of(context)
+
+
+@pytest.mark.parametrize("fields", [None, ["a", 1], ["a", True, False]])
+def test_a_malformed_placement_is_refused(fields: object) -> None:
+    with pytest.raises(ValueError, match="invalid placement"):
+        rosters.parse_placement(fields)
+
+
+def test_changes_to_an_unlisted_node_have_no_effect(tmp_path: Path) -> None:
+    roster = formed(tmp_path)
+    assert rosters.without_member(roster, 9) == rosters.with_spare(roster, 9, is_spare=True) == roster
+
+
+@pytest.mark.parametrize(("spare", "override"), [(False, True), (True, None)])
+def test_a_spare_override_ends_once_the_placement_agrees(tmp_path: Path, spare: bool, override: bool | None) -> None:
+    roster = rosters.with_spare(formed(tmp_path), 2, is_spare=True)
+    assert rosters.with_placement(roster, 2, rosters.Placement("a", 0, spare)).members[2].spare_override is override

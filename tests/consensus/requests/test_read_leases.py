@@ -127,3 +127,14 @@ def test_a_transfer_succeeds_although_reads_keep_arriving(cluster: Cluster) -> N
     leader.administer(1, TRANSFER, NOBODY)
     cluster.until(lambda: read(holder) or cluster.leader() not in (None, leader))
     cluster.until(lambda: read(holder) or holder.shown_index() is not None)
+
+
+@pytest.mark.parametrize("payload", [b"\xc1", pack([[1, [999]]])], ids=["undecodable", "unknown"])
+def test_a_write_with_unknown_keys_delays_all_keys(cluster: Cluster, payload: bytes) -> None:
+    leader, holder = cluster.elect(), holder_of(cluster)
+    before = leader.raft.last_index
+    assert holder.lease.are_current([b"other"], VALUE, before)
+    leader.propose(1, payload=payload)
+    cluster.step(0)
+    assert holder.shown_index() == before + 1
+    assert not holder.lease.are_current([b"other"], VALUE, before)
