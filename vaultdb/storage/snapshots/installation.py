@@ -130,4 +130,5 @@ def _delete(directory: Path, heartbeat: Callable[[], None]) -> None:
 
 
 def _install_error(error: OSError) -> IoFailed:
-    return IoFailed(f"cannot install the received snapshot: {error.filename}: {error.strerror}")
+    path = f"{error.filename}: " if error.filename else ""  # A failed sync names no file.
+    return IoFailed(f"cannot install the received snapshot: {path}{error.strerror}")
