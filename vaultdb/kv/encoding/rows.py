@@ -290,10 +290,8 @@ def pack_binding(bound_to: tuple[int, int]) -> bytes:
     return b"".join(map(number, bound_to))
 
 
-def parse_binding(value: bytes | None) -> tuple[int, int]:
-    """Decode the stored (deadline_ms, lease) of a key. Return (0, 0) if `value` is None."""
-    if value is None:
-        return 0, 0
+def parse_binding(value: bytes) -> tuple[int, int]:
+    """Decode the stored (deadline_ms, lease) of a key."""
     deadline_ms, lease_name = parse_numbers(value, 2)
     return deadline_ms, lease_name
 

@@ -232,9 +232,7 @@ class ScanScheduler:
             saved.view.close()
 
     def advance(self, now_ns: int) -> None:
-        """Read a limited number of keys for the next running scan."""
-        if not self._running:
-            return
+        """Read a limited number of keys for the next running scan. `busy` must be true."""
         running = self._running.popleft()
         if running.scan.deadline_ns <= now_ns:
             self._counters.scans_expired_total += 1

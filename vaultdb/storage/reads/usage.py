@@ -185,9 +185,7 @@ class UsageReader:
         self._running.append(_Tally(self._engine, query))
 
     def advance(self, now_ns: int) -> None:
-        """Do one step of the next query. A query whose deadline has passed is dropped."""
-        if not self._running:
-            return
+        """Do one step of the next query. A query whose deadline has passed is dropped. `busy` must be true."""
         tally = self._running.popleft()
         query = tally.query
         if query.deadline_ns <= now_ns:
