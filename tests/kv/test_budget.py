@@ -239,3 +239,10 @@ def test_the_gets_of_other_clients_leave_a_group_some_budget() -> None:
         "",
         "too_much_at_once",
     ]
+
+
+def test_a_repeated_group_mark_does_not_renew_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 2_500)
+    node, look = Node(in_use=NEWEST), [1, READS["look"](b"000")]
+    fill(node, 1, bytes(1_000))
+    assert codes(node.entry(False, True, look, look, True, look, False)) == ["", "", "too_much_at_once"]

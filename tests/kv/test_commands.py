@@ -66,6 +66,8 @@ def test_commands_at_the_limits_are_valid(make: Callable[[], commands.Command]) 
         (lambda: commands.increment(b"k", 2**63), BadRequest, "delta"),
         (lambda: commands.increment(b"k", True), BadRequest, "delta"),
         (lambda: commands.increment(b"k", 1, 2, 1), BadRequest, "minimum 2 is above"),
+        (lambda: commands.increment(b"k", 1, b"10.5", b"9.5"), BadRequest, "minimum 10.5 is above"),
+        (lambda: commands.put([(b"k", limits.COLLECTION_MARKER + b"}")]), BadRequest, "summary of a Redis collection"),
         (lambda: commands.increment(b"k", 1, None, 2**63), BadRequest, "maximum"),
         (lambda: commands.delete_range(b"b", b"b"), BadRequest, "empty"),
         (lambda: commands.delete_range(b"", b"", 0), BadRequest, "limit is 0"),
@@ -105,3 +107,10 @@ def test_a_transaction_keeps_its_types_through_msgpack() -> None:
     ]
     sent = commands.txn([commands.compare_exists(b"k")], ops, [commands.op_get(b"k")])
     assert repr(commands.decode_txn(unpack(pack(sent)))) == repr(sent)
+
+
+def test_a_large_transaction_has_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "LARGE_TXN_BYTES_MAX", 100)
+    commands.txn([], [commands.op_put(b"k", bytes(99))], large=True)
+    with pytest.raises(TooLarge, match="101 bytes; the limit is 100"):
+        commands.txn([], [commands.op_put(b"k", bytes(100))], large=True)

@@ -50,6 +50,7 @@ def test_a_command_changes_only_the_keys_that_its_effects_cover(command) -> None
         (c.delete_range(b"a", b"b"), [b"a"], 0, 0),
         (c.append(b"t/", b"123"), [b"t/"], 5, 0),
         ([c.INCREMENT, b"n", b"1.50", None, b"9.5"], [b"n"], 1, 0),
+        ([c.ASSEMBLE, b"upload", 2], [], 0, 0),
         (c.session_open(b"s", 60_000), [], 0, 0),
         (
             c.txn([], [c.op_put(b"a", b"123"), c.op_get(b"a")], [c.op_delete(b"b"), c.op_expire(b"c", 1)]),

@@ -76,3 +76,14 @@ def test_a_purge_removes_the_abandoned_pages_of_its_key() -> None:
     node.entry(create(b"secret", 10, stages=True))
     assert node.do([c.COLLECT, b"secret"], at=page_table.RESERVATION_MS)[3] is False
     assert pages_of(node) == 0
+
+
+def test_the_search_for_overwritten_collections_reads_a_limited_number_of_bytes(monkeypatch) -> None:
+    monkeypatch.setattr(page_table, "_STEP_BYTES", 1_000)
+    node = Node(in_use=NEWEST)
+    node.entry(*map(create, KEYS[:3]))
+    node.do(c.put([(key, bytes(1_001)) for key in KEYS[:3]]))
+    for step in range(1, 6):
+        node.entry(at=step * page_table.OWNER_CHECK_MS)
+        assert sum(rows.owner(key) in node.store.bookkeeping for key in KEYS) == max(0, 3 - step)
+    assert pages_of(node) == 0

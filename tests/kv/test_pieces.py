@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.kv.node import Node
+from tests.kv.node import Node, by_key
 from vaultdb import limits
 from vaultdb.kv import commands as c
 from vaultdb.kv.encoding import rows
@@ -112,3 +112,17 @@ def test_pieces_need_the_upgrade() -> None:
 def test_read_leases_wait_for_a_join_but_not_for_a_piece() -> None:
     piece, *_, join = in_pieces()
     assert (write_set([[1, piece]]), write_set([[1, join]])) == (([], []), None)
+
+
+@pytest.mark.parametrize("packed", [b"\xc1", pack(TXN)[:-1], pack(TXN) + b"\x00"], ids=["invalid", "short", "long"])
+def test_pieces_that_cannot_be_decoded_change_nothing(node: Node, packed: bytes) -> None:
+    name = bytes(c.UPLOAD_NAME_BYTES)
+    for number, piece in enumerate([hash_keys([b"a"]), packed]):
+        assert node.do([c.PIECE, name, number, piece])[0] == DONE
+    assert (node.code([c.ASSEMBLE, name, 2]), left_behind(node)) == (RESERVATION_ENDED, set())
+
+
+def test_a_repeated_assemble_gets_the_original_reply(node: Node) -> None:
+    assemble = staged(node)
+    first, second = [node.do(assemble, once=by_key(b"once")) for _ in range(2)]
+    assert (first[0], second) == (DONE, [*first[:-1], True])

@@ -98,3 +98,11 @@ def test_version_6_does_not_charge_the_values_of_a_range_with_another_count() ->
 @pytest.mark.parametrize("operand", [None, [b"", 0], ["", 0, 0], [b"", -1, 0], [b"", 0, None], [b"", 0, 0, 0]])
 def test_a_malformed_comparison_is_refused(operand: Any) -> None:
     assert Node(in_use=NEWEST).do([c.TXN, [[b"", c.RANGE, c.EQUAL, operand]], [], []])[0] == REFUSED
+
+
+@pytest.mark.parametrize("version", [6, NEWEST.commands])
+def test_a_reversed_range_has_no_keys(version: int) -> None:
+    node = Node(in_use=NEWEST._replace(commands=version))
+    node.do(c.put([(b"b", b"")]))
+    for count in (0, 1):
+        assert node.do([c.TXN, [[b"c", c.RANGE, c.EQUAL, [b"a", count, 1]]], [], []])[3][0] is (count == 0)

@@ -8,6 +8,7 @@ from tests.kv.node import Node, as_decoded, by_session
 from vaultdb import limits
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
+from vaultdb.kv.execution import sessions
 from vaultdb.kv.machine import DONE
 
 TTL_MS = 80_000
@@ -235,3 +236,12 @@ def test_sessions_are_isolated_when_one_id_is_a_prefix_of_the_other(node: Node) 
     node.do(PUT, once=by_session(b"SS", 1))
     node.do(commands.session_close(b"S"))
     assert node.do(PUT, once=by_session(b"SS", 1))[4] is True
+
+
+def test_a_session_that_was_evicted_from_the_cache_still_recognizes_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sessions, "_CACHED_MAX", 1)
+    node, names = Node(), (b"S", b"T")
+    for name in names:
+        node.do(commands.session_open(name, TTL_MS))
+    results = node.entry(*[[1, commands.increment(b"n", 1), by_session(name, 1)] for name in names * 2])
+    assert [result[4:] for result in results] == [[1, False], [2, False], [1, True], [2, True]]

@@ -12,6 +12,7 @@ from vaultdb.errors import BadRequest, TooLarge
 from vaultdb.kv import commands, machine
 from vaultdb.kv.commands import APPEND, entry_key
 from vaultdb.kv.machine import DONE, REFUSED
+from vaultdb.kv.state import overlay
 from vaultdb.versions import NEWEST
 
 TAPE = b"t/"
@@ -156,3 +157,14 @@ def test_a_run_of_appends_has_the_effect_of_single_ones(
             wanted = alone.entry(*requests)
         assert together.entry(*requests) == wanted
         assert alone.store.__dict__ == together.store.__dict__
+
+
+@pytest.mark.parametrize("prefixes", [[TAPE] * 8, [TAPE, b"u/"] * 8], ids=["one tape", "two tapes"])
+def test_a_run_of_appends_overwrites_no_entry_when_there_are_many_tapes(node: Node, monkeypatch, prefixes) -> None:
+    monkeypatch.setattr(overlay, "_TAPE_ENDS_MAX", 1)
+    for prefix in (TAPE, b"u/"):
+        append(node, prefix)
+        node.entry(*[[1, commands.append(prefix, b"v")]] * 8)
+    put_entries(node, 11)
+    node.entry(*[[1, commands.append(prefix, b"v")] for prefix in prefixes])
+    assert [node.value(entry_key(TAPE, number)) for number in (10, 11, 18, 19)] == [b"v", b"put", b"v", None]

@@ -303,3 +303,10 @@ def test_the_fast_path_for_many_puts_gives_the_same_result(monkeypatch: pytest.M
     short = run()
     monkeypatch.setattr(machine, "match_put_only_txn", lambda _: None)
     assert short == run()
+
+
+def test_the_failure_of_a_conditional_write_names_no_list_of_operations(node: Node) -> None:
+    add = commands.op_increment(b"counter", -1, 0)
+    for otherwise in ([], [commands.op_get_revision(b"counter")]):
+        code, message, _ = node.do(commands.txn([], [add], otherwise))[3]
+        assert (code, "then[0]" in message) == ("out_of_range", not otherwise)

@@ -18,6 +18,7 @@ from vaultdb.api.gateway.readiness import NotReady
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.load.clients import ClientTable
+from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.node import Node, write, write_all
 from vaultdb.api.model.token_requests import RoleSpec, TokenSpec, parse
 from vaultdb.api.resp.login import RedisLogin
@@ -28,6 +29,7 @@ from vaultdb.errors import (
     Conflict,
     Forbidden,
     NotFound,
+    TooLarge,
     TooMany,
     Unauthorized,
     Unavailable,
@@ -385,3 +387,32 @@ def test_comparing_a_range_needs_the_right_to_read_all_of_it() -> None:
     for rights, start, end in ((reader, b"a/", b"b"), (reader, b"a/", b""), (Rights(write=(b"",)), b"a/", b"a0")):
         with pytest.raises(Forbidden, match="no read access to part of the requested range"):
             rights.check_command(comparison(start, end))
+
+
+def test_a_full_token_table_refuses_additions_but_can_be_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.root.set_role("first", RoleSpec(read=["a/"]))
+        with pytest.raises(TooMany, match="remove an unused role"):
+            await node.root.set_role("second", RoleSpec(read=["a/"]))
+        await node.root.set_role("first", RoleSpec(read=["b/"]))
+        with pytest.raises(TooLarge, match="revoke unused tokens"):
+            await node.create("desk", read=[letter * 200 for letter in "abcde"])
+        assert await node.enter(await node.make()) == "desk"
+
+    monkeypatch.setattr(limits, "ROLES_MAX", 1)
+    monkeypatch.setattr(limits, "VALUE_BYTES_MAX", 1_000)
+    with_ports(scenario)
+
+
+def test_a_command_keeps_its_idempotency_key_when_an_earlier_one_is_forbidden() -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.create("desk", read=["a/"], write=["a/"])
+        await node.authenticator.refresh()
+        desk = node.authenticator.authenticate_token(node.secrets["desk"].encode(), "").node
+        batch = [commands.increment(b"b/n", 1), commands.increment(b"a/n", 1)]
+        keys = [IdempotencyKey(b"first"), IdempotencyKey(b"second")]
+        assert isinstance((await write_all(desk, batch, keys))[0], Forbidden)
+        await write_all(desk, batch[1:], keys[1:])
+        assert await (await node.redis("desk")).ask(("GET", "a/n")) == [b"1"]
+
+    with_ports(scenario)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import cast
+from unittest import mock
 
 from tests.api.auth.fixed_tokens import FixedTokens
 from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import handler_of
 from tests.api.ranges import RangeNode, events_of, with_range_node
-from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.authorized_node import AuthorizedNode, AuthorizedWatch, Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.http.protocol import ndjson, sse
@@ -75,3 +77,17 @@ async def test_a_watch_is_dropped_when_its_token_is_revoked(node: RangeNode) -> 
     node.write((b"a/1", b"secret"))
     assert [event.kind async for chunk in chunks for event in events_of(chunk)] == ["dropped"]
     stream.close()
+
+
+def test_no_event_is_appended_to_a_change_that_was_sent_in_part() -> None:
+    async def halves():
+        for chunk in (b"first", b"second"):
+            inner.is_mid_change = chunk == b"first"
+            yield chunk
+
+    async def received() -> list[bytes]:
+        watch = AuthorizedWatch(inner, mock.AsyncMock(side_effect=[True, False]), sse)
+        return [chunk async for chunk in watch.chunks()]
+
+    inner = mock.Mock(chunks=halves)
+    assert asyncio.run(received()) == [b"first"]

@@ -119,3 +119,12 @@ async def test_storage_answers_the_reads_whose_deadline_passed_during_a_stall(no
     reads._stall.end()
     await turn()
     assert replies == [1, 2]
+
+
+def test_two_large_transactions_in_one_batch_leave_no_heartbeats_behind() -> None:
+    guard = StallGuard()
+    guard.begin()
+    first = guard.ended
+    guard.begin()
+    guard.end()
+    assert first.is_set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -16,7 +17,7 @@ import pytest
 import rocksdict
 
 from tests.processes import wait_until
-from tests.storage.databases import SMALL, flip_byte, open_engine, sst_files
+from tests.storage.databases import SMALL, flip_byte, open_engine, plenty_of_room, sst_files
 from tests.storage.disks import mounted
 from vaultdb import limits
 from vaultdb.config import StorageSettings
@@ -24,6 +25,7 @@ from vaultdb.errors import BrokenInvariant, CorruptData, Fatal, IoFailed
 from vaultdb.kv.machine import AppliedPosition, Changes
 from vaultdb.storage.db import tuning
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.layout import POSITION_KEY, REVISION_MAX
 from vaultdb.storage.integrity.digest import StateDigest
 
 
@@ -391,3 +393,30 @@ def test_statistics_are_plain_figures(tmp_path: Path) -> None:
     assert all(type(value) in (int, float) for value in statistics.values())
     assert engine.keys_estimate() >= 1_000
     engine.close()
+
+
+def test_a_revision_that_cannot_be_stored_is_refused(tmp_path: Path) -> None:
+    with contextlib.closing(open_engine(tmp_path)) as engine:
+        engine.write({b"k": (b"last", REVISION_MAX)}, AppliedPosition(1, REVISION_MAX, 0))
+        with pytest.raises(BrokenInvariant, match="exceeds the maximum"):
+            engine.write({b"k": None}, AppliedPosition(2, REVISION_MAX + 1, 0))
+        assert engine.read([b"k"]) == [(b"last", REVISION_MAX)]
+
+
+def test_a_truncated_log_position_is_reported(tmp_path: Path) -> None:
+    with contextlib.closing(open_engine(tmp_path)) as engine:
+        engine._db.put(POSITION_KEY, b"short")
+        engine.flush()
+    with pytest.raises(CorruptData, match="log position is 5 bytes long"):
+        open_engine(tmp_path)
+
+
+def test_errors_of_the_file_system_name_the_path(tmp_path: Path) -> None:
+    open_engine(tmp_path).close()
+    (mode_file,) = tmp_path.glob("rocksdict*.json")
+    mode_file.unlink()
+    mode_file.mkdir()
+    with pytest.raises(IoFailed, match=f"{mode_file.name}: Is a directory"):
+        open_engine(tmp_path)
+    with pytest.raises(IoFailed, match="gone: No such file"):
+        plenty_of_room(tmp_path / "gone").free_bytes()

@@ -402,3 +402,15 @@ def test_large_revisions_displace_others_only_beyond_their_allowance(tmp_path: P
             assert joined(engine, extent.oldest | 1) == LARGE
             oldest.append(extent.oldest)
     assert oldest == [1, 1, 2, 4, 6]
+
+
+def test_a_history_whose_records_are_lost_is_reported_by_reads_and_by_trimming(tmp_path: Path) -> None:
+    with contextlib.closing(Engine(tmp_path, settings(revisions=2))) as engine:
+        write(engine, 2)
+        engine.write({}, engine.position(), {row: None for row, _ in stored_rows(engine)})
+        engine.flush()
+    with contextlib.closing(Engine(tmp_path, settings(revisions=2))) as engine:
+        with pytest.raises(CorruptData, match="revision 1 is missing"):
+            engine.history.read(1, NO_BOUND)
+        with pytest.raises(CorruptData, match="fewer than the expected"):
+            write(engine, 2)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -12,11 +13,13 @@ from tests.processes import wait_until
 from tests.storage.databases import FullDisk, sst_files
 from vaultdb import limits
 from vaultdb.config import StorageSettings
+from vaultdb.errors import IoFailed
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.db.full_compaction import FullCompaction
+from vaultdb.storage.db.purge import PurgeRequest
 
 pytestmark = pytest.mark.sources
 
@@ -144,3 +147,23 @@ def test_closing_during_a_step_loses_nothing(database: Database) -> None:
     database.engine.close()
     database.engine = Engine(database.path, StorageSettings())
     assert len(database.engine.existing(KEYS)) == len(KEYS)
+
+
+def test_a_failed_write_ends_the_job_with_an_error(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(database.engine, "compact", mock.Mock(side_effect=IoFailed("the disk is broken")))
+    assert database.compact() == "the disk is broken"
+    step = mock.Mock(side_effect=lambda *_: monkeypatch.setattr(Engine, "has_failed_in_background", True))
+    monkeypatch.setattr(database.engine, "compact", step)
+    for _ in range(2):
+        assert "a write failed" in (database.compact() or "")
+        assert step.call_count == 1
+
+
+def test_a_compaction_waits_for_earlier_purges_only(database: Database) -> None:
+    database.flusher.close()
+    database.engine.purges = (PurgeRequest(KEYS[0], 1, 0),)
+    database.compaction.poll(1, 0)
+    database.compaction.advance(0)
+    assert not database.compaction._is_rewriting
+    database.engine.purges = (PurgeRequest(KEYS[1], 2, 0),)
+    assert database.compact() is None

@@ -226,3 +226,10 @@ def test_reads_of_new_and_old_views_match_a_dictionary(
             assert [(key, decode(stored)[0]) for key, stored in rows] == (live[::-1] if reverse else live)[:count]
             assert ended == (len(live) <= count)
         assert len(engine._iterators.empty) <= ranges_max
+
+
+def test_too_many_separate_ranges_are_forgotten_and_reversed_ones_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(empty_ranges, "RANGES_MAX", 2)
+    ranges = empty_ranges.EmptyRanges([b"a", b"b", b"c", b"d"]).with_range(b"z", b"a")
+    assert (len(ranges), ranges.first_unknown(b"a", b"z")) == (2, (b"b", b"c"))
+    assert ranges.with_range(b"e", b"f").first_unknown(b"a", b"z") == (b"a", b"z")

@@ -6,6 +6,7 @@ import itertools
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -19,10 +20,11 @@ from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.background import POLL_NS
+from vaultdb.storage.db import revision_index
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import RETAINED, TIME_SAMPLES_END, parse_retained_key, retained_key, retained_start
 from vaultdb.storage.history import retention_worker
-from vaultdb.storage.history.key_history import KeyHistory
+from vaultdb.storage.history.key_history import KeyHistory, RestoreGap, with_gap
 from vaultdb.storage.history.retention_worker import PASS_INTERVAL_NS, RetentionWorker
 
 KEYS = [b"a", b"a\x00", b"a\x00\x01", b"ab", b"b/1", b"b/1/x", b"b/2", b"b\xff", b"c", b"\xff\xff"]
@@ -430,3 +432,54 @@ def test_a_worker_that_must_not_block_pauses_briefly_while_writes_would_stall(no
     assert (node.worker._job, node.worker.next_ns) == (None, POLL_NS)
     node.worker.advance(POLL_NS)
     assert node.worker._job is not None
+
+
+@pytest.mark.sources
+def test_a_write_error_is_fatal_if_the_disk_has_room(node: Node) -> None:
+    node.write({b"a": b"1"})
+    node.rule(PrefixRule(b"", count=2))
+    with (
+        mock.patch.object(node.engine, "amend", side_effect=IoFailed("broken")),
+        pytest.raises(IoFailed, match="broken"),
+    ):
+        node.run_until_idle()
+
+
+def test_a_second_restore_keeps_the_gap_of_the_first(node: Node) -> None:
+    gaps = [RestoreGap(0, 100, 1), RestoreGap(150, 250, 2)]
+    for gap in gaps:
+        node.engine.write({}, AppliedPosition(1, gap.restored_revision, 0), with_gap(node.engine, gap))
+    assert [node.history().gap(revision) for revision in (100, 150, 151)] == [gaps[0], None, gaps[1]]
+
+
+def test_no_time_is_known_before_the_first_rule(node: Node) -> None:
+    node.write({b"a": b"1"})
+    assert node.history().first_sampled_revision is None
+    node.rule(PrefixRule(b"", count=2))
+    assert [node.history().time_sample(revision) for revision in (1, 2)] == [(0, 0), (2, node.clock_ms)]
+
+
+@pytest.mark.parametrize("outer", [PrefixRule(b"", age_ms=100 * MINUTE_MS), PrefixRule(b"", count=100)])
+def test_before_the_upgrade_an_outer_rule_with_an_age_inherits_the_start_of_a_removed_rule(node: Node, outer) -> None:
+    node.rule(outer, PrefixRule(b"a", age_ms=MINUTE_MS))
+    node.run_until_idle()
+    for number in range(5):
+        node.clock_ms += MINUTE_MS
+        node.write({b"a": b"%d" % number})
+    node.run_until_idle()
+    before = dict(node.engine.retention.complete)
+    assert before[b"a"] > before[b""]
+    node.rule(outer)
+    assert node.engine.retention.complete == ({b"": before[b"a"]} if outer.age_ms else before)
+    node.check()
+
+
+def test_the_last_removal_of_a_range_is_found_again_after_its_eviction(node: Node, monkeypatch) -> None:
+    monkeypatch.setattr(revision_index, "_RANGES_CACHED", 1)
+    node.rule(PrefixRule(b"", count=1))
+    node.run_until_idle()
+    node.write(*[{key: b""} for key in (b"a", b"b") * 2])
+    node.run_until_idle()
+    index = node.engine.retention.index
+    assert [index.last_removal(key, key + b"z") for key in (b"a", b"b", b"a")] == [2, 3, 2]
+    assert len(index._removals) == 1

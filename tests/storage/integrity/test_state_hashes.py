@@ -65,3 +65,13 @@ def test_hashing_can_be_disabled_and_runs_in_slices(tmp_path: Path) -> None:
         hashes.advance(second * NS_PER_S)
     assert len(hashes.statistics()) == 1
     engine.close()
+
+
+def test_an_abandoned_hash_is_not_reported(tmp_path: Path) -> None:
+    engine = open_engine(tmp_path)
+    hashes = StateHasher(engine, enabled=True)
+    hashes.begin(0)
+    hashes.close()
+    engine.close()
+    hashes.advance(NS_PER_S)
+    assert hashes.statistics() == []

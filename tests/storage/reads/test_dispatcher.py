@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import astuple
 
 from vaultdb import limits
 from vaultdb.config import StorageSettings
@@ -18,8 +19,10 @@ from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.key_count import NAME_BYTES_MAX
 from vaultdb.storage.history.purge_job import PurgeJob
-from vaultdb.storage.reads import values
+from vaultdb.storage.integrity import digest
+from vaultdb.storage.reads import pages, usage, values
 from vaultdb.storage.reads.dispatcher import ReadDispatcher
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
@@ -116,3 +119,56 @@ def test_a_query_starts_again_after_a_purge_that_ended_before_its_turn(storage: 
     storage.iterate(20)
     assert "public" in str(storage.replies)
     assert "secret" not in str(storage.replies)
+
+
+def test_requests_for_the_state_hash_beyond_the_limit_are_dropped(storage: Storage) -> None:
+    for _ in range(digest._REQUESTS_WAITING_MAX + 1):
+        storage.send(ipc.Digest)
+    storage.iterate(50)
+    assert len(storage.replies) == digest._REQUESTS_WAITING_MAX
+
+
+def test_a_usage_query_is_dropped_at_its_deadline(storage: Storage) -> None:
+    storage.send(ipc.Usage, b"", b"", b"/", False, 10, deadline_ns=5)
+    storage.iterate(20, now_ns=5)
+    assert (storage.replies, storage.scheduler.busy) == ([], False)
+
+
+def test_closing_during_long_requests_releases_the_database(storage: Storage, tmp_path: Path) -> None:
+    storage.send(ipc.Usage, b"", b"", b"/", False, 10)
+    storage.send(ipc.Digest)
+    storage.iterate(2)
+    storage.reads.close()
+    storage.engine.close()
+    storage.engine = Engine(tmp_path, StorageSettings())
+    storage.iterate(20)
+    assert storage.replies == []
+
+
+def test_reads_of_pages_are_limited_in_size_and_in_views(storage: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "_REPLY_BYTES", 1)
+    monkeypatch.setattr(limits, "VIEWS_MAX", 1)
+    for view in (0, 0, 99):
+        storage.send(ipc.ReadPages, view, True, KEYS[:2])
+    assert [(reply.view, reply.found) for reply in storage.replies] == [
+        (1, [(b"secret", 1)]),
+        (ipc.BUSY_VIEWS, []),
+        (ipc.NO_VIEW, []),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("is_sampled", "padding", "accuracy"),
+    [(True, 0, ipc.EXACT), (True, NAME_BYTES_MAX, ipc.ESTIMATE), (False, 0, ipc.AT_LEAST)],
+)
+def test_a_usage_query_that_stops_inside_a_folder_reports_its_accuracy(
+    storage: Storage, monkeypatch, is_sampled: bool, padding: int, accuracy
+) -> None:
+    monkeypatch.setattr(usage, "_WORK_MAX", 1)
+    monkeypatch.setattr(limits, "STEP_ROWS", 100)
+    storage.engine.write({b"a/b/" + key + bytes(padding): (b"", 1) for key in KEYS[:150]}, storage.engine.position())
+    storage.engine.key_count.is_complete = is_sampled
+    storage.send(ipc.Usage, b"a/", b"", b"/", False, 10)
+    storage.iterate(50)
+    *_, report = astuple(storage.replies[0])
+    assert (report["accuracy"], report["entries"]) == (accuracy, [(b"a/b/", True, 150, 150 * (8 + padding), accuracy)])

@@ -504,3 +504,20 @@ def test_a_damaged_block_is_not_mistaken_for_the_end_on_the_fast_path(
 
 def test_the_largest_page_fits_into_a_message() -> None:
     assert limits.MESSAGE_BYTES_MAX > PAGE_BYTES + limits.VALUE_BYTES_MAX
+
+
+def test_an_oversized_row_at_the_start_of_a_step_gets_a_page_of_its_own(harness: ScanHarness) -> None:
+    small = number_keys(limits.STEP_ROWS)
+    fill(harness.engine, small | {b"large": (bytes(PAGE_BYTES), 1)})
+    assert [page.keys for page in harness.pages()] == [[*small], [b"large"]]
+
+
+def test_a_released_view_stays_open_until_its_last_scan_ends(harness: ScanHarness) -> None:
+    keys = number_keys(3 * limits.STEP_ROWS)
+    fill(harness.engine, keys)
+    view = harness.page(keys_max=1, flags=ipc.KEEP).view
+    harness.begin(view=view, keys_max=2 * limits.STEP_ROWS)
+    harness.begin(view=view)
+    harness.scans.release(view)
+    harness.turns()
+    assert [page.keys for page in harness.answers] == [[*keys][: 2 * limits.STEP_ROWS], [*keys]]

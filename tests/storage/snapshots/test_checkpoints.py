@@ -6,6 +6,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from msgspec.structs import astuple
@@ -342,3 +343,11 @@ def test_killed_at_any_step_there_is_a_whole_checkpoint_or_none(node: StorageNod
     if found:
         directory = node.node.checkpoints_dir / "peer-2"
         checkpoint.verify(directory, checkpoint.load(directory))
+
+
+def test_a_checkpoint_is_made_even_if_the_flushes_never_catch_up(harness: CheckpointHarness, monkeypatch) -> None:
+    monkeypatch.setattr(Engine, "memtable_bytes", checkpoints._UNFLUSHED_BYTES_MAX + 1)
+    with mock.patch.object(harness.flusher, "request_flush", wraps=harness.flusher.request_flush) as request_flush:
+        harness.request("busy")
+        assert harness.turn_until_answered().made
+    assert request_flush.call_count == checkpoints._FLUSHES_MAX

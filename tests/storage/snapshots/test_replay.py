@@ -10,12 +10,15 @@ from typing import Any
 import pytest
 
 from tests.kv.test_pieces import in_pieces
-from tests.storage.databases import SMALL, entry
+from tests.storage.databases import SMALL, entry, open_engine, received_state
 from vaultdb import limits, versions
 from vaultdb.errors import CorruptData
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
-from vaultdb.storage.snapshots.replay import Replay, Until
+from vaultdb.runtime.checkpoint import MANIFEST_NAME
+from vaultdb.storage.history.clock_steps import HORIZON_MS
+from vaultdb.storage.snapshots import replay as replay_module
+from vaultdb.storage.snapshots.replay import Replay, ReplayLog, Until
 from vaultdb.wire.codec import pack, unpack
 
 KEYS = [b"a", b"b", b"leased", b"ttl"]
@@ -99,3 +102,41 @@ def test_a_restore_between_any_two_pieces_has_all_of_the_transaction_or_nothing(
             replay.run(enumerate(following, index + 1))
             assert b"".join(b"-" if found is None else found[0] for found in replay.engine.read(KEYS)) == values
             assert replay.engine.rows_in(rows.upload(b""), rows.PIECES_END, 1) == []
+
+
+def replay_node(directory: Path, base_index: int, last_index: int) -> tuple[int, int]:
+    """Replay a part of LOG on a node's database. Return the index at which it began, and the revision that it made."""
+    log = ReplayLog(base_index, last_index, lambda index: LOG[index - 1 : last_index])
+    result = replay_module.replay(directory, log, SMALL, directory / "copy", lambda _: None)
+    return result.stored_index, result.position.revision
+
+
+def test_a_whole_log_needs_no_database(tmp_path: Path) -> None:
+    assert replay_node(tmp_path, 0, 5) == (0, 8)
+
+
+@pytest.mark.parametrize(("base_index", "last_index"), [(0, 1), (3, 5)])
+def test_a_database_that_does_not_fit_its_log_is_refused(tmp_path: Path, base_index: int, last_index: int) -> None:
+    received_state(tmp_path / "received" / "old", LOG[:2], scratch=tmp_path / "db")
+    with pytest.raises(CorruptData, match="is at index 2, but its log holds"):
+        replay_node(tmp_path, base_index, last_index)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["db", "received"]
+
+
+def test_a_database_with_a_damaged_manifest_is_refused_and_closed(tmp_path: Path) -> None:
+    replayed(tmp_path, Until())
+    (tmp_path / MANIFEST_NAME).write_text("{")
+    with pytest.raises(CorruptData) as raised:  # The traceback keeps the engine from being garbage collected.
+        Replay(tmp_path, SMALL)
+    open_engine(tmp_path).close()
+    assert "not valid JSON" in str(raised.value)
+
+
+@pytest.mark.parametrize(("step_ms", "is_ambiguous"), [(300, True), (2 * HORIZON_MS, False)])
+def test_a_time_is_ambiguous_if_the_clock_is_set_back_soon_after(
+    tmp_path: Path, step_ms: int, is_ambiguous: bool
+) -> None:
+    log = [*LOG[:3], LOG[0], entry(stamp_ms=step_ms), timed(entry(stamp_ms=step_ms), -step_ms)]
+    with contextlib.closing(Replay(tmp_path, SMALL, Until(time_ms=5_150))) as replay:
+        assert replay.run(enumerate(log, 1))
+        assert replay.is_ambiguous(5_150, enumerate(log[2:], 3)) == is_ambiguous
