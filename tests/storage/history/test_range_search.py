@@ -86,3 +86,10 @@ def test_keys_with_a_ttl_are_included_and_internal_keys_are_not(harness: History
     harness.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     harness.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
     assert harness.request(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]
+
+
+def test_a_page_that_ends_among_deleted_keys_has_no_later_key(harness: HistoryHarness, monkeypatch) -> None:
+    monkeypatch.setattr(range_search, "_EXAMINED_MAX", 2)
+    revision = harness.write(dict.fromkeys(KEYS, b"v"))
+    harness.write(dict.fromkeys(KEYS[:-1]))
+    assert [row[0] for row in pages(harness, b"", revision, 1_000)[0]] == KEYS

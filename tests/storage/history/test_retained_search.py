@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -193,3 +194,24 @@ def test_purged_values_are_never_returned(node: Node) -> None:
     assert harness.request(ipc.KEYS, b"", b"", 2).next == 4
     assert harness.request(ipc.KEYS, b"", b"", 4).rows == [[b"a", b"new", 4], [b"b", b"1", 3]]
     assert harness.request(ipc.DIFFERENCES, b"", b"", 0, 3).rows == [[b"a", None, 5], [b"b", None, [b"1", 3]]]
+
+
+@pytest.mark.sources
+def test_a_search_within_one_second_waits_for_the_index(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "STEP_ROWS", 2)
+    node.rule(PrefixRule(PREFIX))
+    node.run_until_idle()
+    switch_times(harness_for(node), 5_000_000, 0)
+    written = []
+    for _ in range(40):
+        node.clock_ms += 100
+        written.append((node.write({b"b/1": b""}), 5_000_000 + node.clock_ms))
+    harness, (revision, time_ms) = harness_for(node), written[14]
+    with mock.patch.object(type(node.engine.retention.index), "is_complete", new=False):
+        harness.begin(ipc.REVISION_AT_TIME, b"b/1", b"b/1\x00", time_ms)
+        for _ in range(50):
+            harness.past.advance(0)
+    assert harness.answers == []
+    while harness.past.busy:
+        harness.past.advance(0)
+    assert harness.answers[0].rows[0][0] == revision

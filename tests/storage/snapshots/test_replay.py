@@ -140,3 +140,12 @@ def test_a_time_is_ambiguous_if_the_clock_is_set_back_soon_after(
     with contextlib.closing(Replay(tmp_path, SMALL, Until(time_ms=5_150))) as replay:
         assert replay.run(enumerate(log, 1))
         assert replay.is_ambiguous(5_150, enumerate(log[2:], 3)) == is_ambiguous
+
+
+@pytest.mark.sources
+def test_compaction_is_enabled_only_when_writes_would_stall(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with contextlib.closing(Replay(tmp_path, SMALL)) as replay:
+        for would_stall in (False, True):
+            monkeypatch.setattr(type(replay.engine), "would_stall_writes", would_stall)
+            replay.run(enumerate(LOG, 1))
+            assert replay.engine.auto_compaction == would_stall
