@@ -9,7 +9,7 @@ import pytest
 
 from vaultdb.consensus.snapshots.store import ReceivedSnapshots, clean
 from vaultdb.errors import IoFailed
-from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest
 
 
 @pytest.mark.sources
@@ -28,6 +28,15 @@ def test_a_directory_without_a_manifest_is_deleted_at_startup(tmp_path: Path, na
     (tmp_path / name).mkdir()
     assert ReceivedSnapshots(tmp_path).sealed == {}
     assert names(tmp_path) == []
+
+
+def test_a_read_error_deletes_only_partial_snapshots(tmp_path: Path) -> None:
+    (tmp_path / "a-1.partial" / MANIFEST_NAME).mkdir(parents=True)
+    ReceivedSnapshots(tmp_path)
+    (tmp_path / "a-2" / MANIFEST_NAME).mkdir(parents=True)
+    with pytest.raises(IoFailed, match="cannot be read"):
+        ReceivedSnapshots(tmp_path)
+    assert names(tmp_path) == ["a-2"]
 
 
 def test_an_unusable_directory_is_an_io_error(tmp_path: Path) -> None:

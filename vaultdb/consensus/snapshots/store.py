@@ -94,7 +94,11 @@ class ReceivedSnapshots:
         name = path.name.removesuffix(_PARTIAL)
         try:
             index = load(path).index if is_snapshot_name(name) else None
-        except (CorruptData, OSError):
+        except (CorruptData, NotADirectoryError):
+            index = None
+        except OSError:
+            if name == path.name:  # The log may depend on a complete snapshot, and the error may be temporary.
+                raise
             index = None
         if index is None:
             dispose(path)
