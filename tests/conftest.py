@@ -2,7 +2,8 @@
 
 - Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
   starting a cluster of its own does. `make test` runs all the others. `_RELEASE_TESTS` lists the long tests that only
-  `make test-release` runs, unless they have the marker `ci`.
+  `make test-release` runs, unless they have the marker `ci`. A case that only repeats a long one, with another
+  seed or transport, may get the marker `release` too.
 - Mark the parameters that only repeat a check, such as seeds, with `repeats` (repetitions.py). If a test repeats in a
   loop, multiply the count by the fixture `effort`. `make test` then runs a part, and `make test-long` the full amount.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and

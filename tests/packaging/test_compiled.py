@@ -23,6 +23,7 @@ EAGER_CONSUMERS = {
     *("max", "min", "next", "set", "sorted", "sum", "tuple", "update"),
 }
 """Functions that use a whole generator expression at once, or for which mypyc has a translation that stops early."""
+COMPILED_PARTS = [f"tests/{name}" for name in ("api", "btree", "consensus", "kv", "raft", "storage", "wire")]
 COUNTS = [
     "tests/api/test_fast_paths.py",
     "tests/api/gateway/test_gateway.py::test_writes_of_one_loop_iteration_share_a_message",
@@ -109,6 +110,7 @@ def run_in(directory: Path, *arguments: str) -> str:
     [
         pytest.param(["-n", "2", "--dist", "loadfile", "-m", "not long and not sources"], id="quick"),
         pytest.param(["-m", "long and not sources", "tests/model"], id="model"),
+        pytest.param(["-m", "long and not (sources or release or repetition)", *COMPILED_PARTS], id="long"),
         pytest.param(COUNTS, id="counts"),
     ],
 )

@@ -153,7 +153,7 @@ def test_a_node_of_the_old_cluster_is_ignored(cluster: LocalCluster, tmp_path: P
     higher term. It neither leads nor votes, and can be rebuilt like a damaged node.
     """
     restored_in_part(cluster, tmp_path, forgotten=[2])
-    cluster.leader(among=[0, 1])
+    wait_until(lambda: cluster.put(0, "k", "v").status == 200, "a write to the restored cluster")
     revision = int(cluster.put(0, "k", "v").headers["etag"].strip('"'))
     assert revision > REVISIONS_BUMP
     assert cluster.full_status(2)["revision"] < REVISIONS_BUMP
@@ -171,7 +171,7 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
     Planted bug: a restored node has no cluster id, and accepts the first peer that contacts it.
     """
     restored_in_part(cluster, tmp_path, forgotten=[1, 2])
-    cluster.leader(among=[1, 2])
+    wait_until(lambda: cluster.put(1, "k", "v").status == 200, "a write to the old cluster")
     assert int(cluster.put(1, "k", "v").headers["etag"].strip('"')) < REVISIONS_BUMP
     status = cluster.full_status(0)
     assert (status["leader_id"], status["revision"] > REVISIONS_BUMP) == (None, True), status

@@ -95,6 +95,7 @@ def test_increments_are_exact_while_leaders_die_one_after_the_other(
         kills = 0
         try:
             while kills < 3 or len(sums) < at_least or sum(dropper.dropped for dropper in droppers) <= 100:
+                assert len(sums) < 20_000 or sum(dropper.dropped for dropper in droppers) > 100, VOID
                 with leader_killed(cluster):
                     kills += 1
                 if any(one.done() for one in counting):

@@ -120,6 +120,7 @@ def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere
     shared.restart(0)
     wait_until(partial(is_written, shared, 0), "a write through node0", LONG_MS)
     shared.write_etc_hosts(0)
+    shared.config_of(0).write_text(text, encoding="utf-8")
 
 
 def leads(cluster: HostCluster, node: int) -> bool:

@@ -91,6 +91,7 @@ def run_tests(directory: Path, *tests: str) -> tuple[int, dict[str, str]]:
 
 
 def id_of(case: ElementTree.Element) -> str:
+    assert case.attrib["classname"], f"{case.attrib['name']} could not be collected"
     folder, module, *classes = case.attrib["classname"].split(".")
     return "::".join([f"{folder}/{module}.py", *classes, case.attrib["name"]])
 

@@ -303,7 +303,7 @@ class BlockedClients:
         return revision
 
     def _on_change(self, key: bytes, value: bytes | None) -> None:
-        """Wake one waiter for each element. Any change may concern all readers of a stream, even its deletion."""
+        """Wake at most one waiter per element. Any change may concern all readers of a stream, even its deletion."""
         self._wake(key, _STREAM, None)
         if (summary := parse_summary(value)) is not None:
             self._wake(key, summary.kind, summary.length)
