@@ -38,9 +38,10 @@ test-release: release-tools ## run the tests of packaging, third-party servers a
 	$(PYTEST) -m release $(TESTS)
 
 # The test that counts bytecodes is left out, because it would also count those that record the branches.
+# With $(MAKE) in the recipe, even `make --dry-run` would run it and delete the last results.
 coverage: export PYTEST_ADDOPTS += --deselect tests/system/test_budget.py::test_a_put_has_not_become_more_expensive
 coverage: tools ## list the branches that `test` and `test-long` do not take, in any process (root)
-	$(BIN)/python -m tests.branch_coverage $(MAKE) --keep-going test test-long
+	$(BIN)/python -m tests.branch_coverage make --keep-going test test-long
 
 # The Debian packages that long tests need, as program:package or file:package. They are installed if the user is root.
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
