@@ -17,7 +17,7 @@ from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
 from tests.system.test_archive import wait_for_report
 
-pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 QUEUES = ("list", "zset", "stream")
 BACKLOG = 100

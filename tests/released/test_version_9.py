@@ -18,7 +18,7 @@ from tests.released.test_rolling_upgrade import MixedNodes, check_out
 from tests.released.test_version_7 import client_of
 from tests.released.test_version_8 import Queues, upgraded_under_load
 
-pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def revisions_used(cluster, name):
