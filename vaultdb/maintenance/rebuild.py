@@ -241,7 +241,7 @@ class Rebuild:
         try:
             copy_owner(node.data_dir, self._config.data_path)
         except OSError as error:
-            raise IoFailed(f"{error.filename}: {error.strerror}") from error
+            raise IoFailed(f"{error.filename or node.data_dir}: {error.strerror}") from error
         return joined
 
     def _remove_member(self, plan: RebuildPlan, node: NodeConfig) -> None:

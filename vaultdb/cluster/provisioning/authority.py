@@ -111,7 +111,9 @@ def _read(certificate: Path, key: Path) -> tuple[x509.Certificate, ec.EllipticCu
         signer = serialization.load_pem_private_key(key.read_bytes(), None)
         authority = x509.load_pem_x509_certificates(certificate.read_bytes())[-1]
     except OSError as error:
-        raise ConfigInvalid(str(error.filename), [f"the file cannot be read: {error.strerror}"]) from error
+        raise ConfigInvalid(
+            str(error.filename or key.parent), [f"the file cannot be read: {error.strerror}"]
+        ) from error
     except (ValueError, TypeError) as error:
         raise ConfigInvalid(
             f"{certificate}, {key}",
