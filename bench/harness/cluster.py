@@ -386,12 +386,12 @@ class LocalCluster(Cluster):
             sleep_ms(self.digest_poll_ms)
         raise TimeoutError(f"the nodes' digests differ after {within_ms} ms: {found}")
 
-    def differing_states(self, *, among: Sequence[int] | None = None) -> list[str]:
+    def differing_states(self, *, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS) -> list[str]:
         """Check that the nodes in `among` (default: all nodes) reach the same state. Return an empty list if they do,
         and otherwise a list with an error message.
         """
         try:
-            self.digests(among=among)
+            self.digests(among=among, within_ms=within_ms)
         except TimeoutError as error:
             return [str(error)]
         return []

@@ -30,6 +30,8 @@ _WORKERS = {"rq": 3}
 """The number of times that a worker is started, if it runs only one job at a time."""
 _LOST_LOCK = re.compile("Missing lock for job|could not renew lock")
 """On an overloaded machine, the batches can outlast BullMQ's lock on a job. BullMQ then runs that job again."""
+_SETTLING_MS = 620_000
+"""RQ's results expire 500 s after their jobs. Until then, the nodes may never be found at the same log index."""
 
 
 def with_backlog(name: str, url: str, job_bytes: Sequence[int] = JOB_BYTES) -> Application:
@@ -65,7 +67,7 @@ def campaign(backlogs: Mapping[str, int], job_bytes: Sequence[int], seed: int) -
             print(f"{name}: {jobs:,} jobs have run in {found['seconds']:.0f} s", flush=True)
         refused = cluster.full_status(LEARNER)["api"]["redis"].get("unsupported", ())
         violations += [f"the learner has refused {one['command']}" for one in refused]
-        violations += cluster.differing_states()
+        violations += cluster.differing_states(within_ms=_SETTLING_MS)
     return CampaignResult(figures, violations, seed)
 
 

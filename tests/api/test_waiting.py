@@ -1,4 +1,4 @@
-"""What was true when a request arrived is checked again after it has waited (docs/internals/waiting.md)."""
+"""A request's connection, rights and deadline are checked again after it has waited (docs/internals/waiting.md)."""
 
 from __future__ import annotations
 

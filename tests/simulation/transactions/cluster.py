@@ -216,7 +216,7 @@ class TransactionCluster:
         if not self._has_faults and any(b"jobs" in row for _, row in self.checks.stored(rows.WAITERS)):
             raise Violation("the registration of a waiter without a timeout is left")
         await asyncio.gather(*map(self._check_permits, self._nodes))
-        # What a failed node could not release has a deadline, after which the next request removes it.
+        # A record that a failed node could not release has a deadline, after which the next request removes it.
         deadline_s = self.loop.time() + (_END_S if self._has_faults else 0)
         while left := self.checks.stored(rows.WAITING_LINE):
             if self.loop.time() >= deadline_s:
