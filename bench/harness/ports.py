@@ -6,7 +6,7 @@ import os
 import random
 import socket
 
-_PORTS = range(20_000, 32_000)
+_PORTS = range(*map(int, os.environ.get("BENCH_PORTS", "20000-32000").split("-")))
 """The ports to choose from. They are below the kernel's range of ephemeral ports."""
 _TRIES = 1_000
 
@@ -22,13 +22,13 @@ class _PortRange:
         worker, workers = os.environ.get("PYTEST_XDIST_WORKER", "gw0"), os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")
         size = len(_PORTS) // int(workers)
         first = _PORTS.start + size * int(worker.removeprefix("gw"))
-        self._range = range(first, first + size)
-        self._next = random.SystemRandom().choice(self._range)
+        self.ports = range(first, first + size)
+        self._next = random.SystemRandom().choice(self.ports)
 
     def take(self, count: int) -> int:
         for _ in range(_TRIES):
-            if self._next + count > self._range.stop:
-                self._next = self._range.start
+            if self._next + count > self.ports.stop:
+                self._next = self.ports.start
             base, self._next = self._next, self._next + count
             if all(_is_free(port) for port in range(base, base + count)):
                 return base
@@ -41,6 +41,11 @@ _share = _PortRange()
 def free_ports(count: int) -> int:
     """Return the first of `count` consecutive ports on which nothing listens now."""
     return _share.take(count)
+
+
+def nested_run_variables() -> dict[str, str]:
+    """Return the environment variables that keep a nested test run within the ports of this process."""
+    return {"BENCH_PORTS": f"{_share.ports.start}-{_share.ports.stop}"}
 
 
 def _is_free(port: int) -> bool:

@@ -60,6 +60,7 @@ def test_only_data_of_the_running_cluster_is_called_deletable(script, tmp_path, 
     assert ("delete" in capsys.readouterr().out) == (cluster_id == OURS)
 
 
+@pytest.mark.sources
 def test_the_best_survivor_is_chosen_only_if_the_majority_is_lost(script, tmp_path, monkeypatch):
     job = script("restore")
     monkeypatch.setattr(new_log, "member_of", lambda node: member_of(node)._replace(log_id=log_id_text(1)))

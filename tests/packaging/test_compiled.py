@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from bench.chaos.cluster import missing_requirement
+from bench.harness.ports import nested_run_variables
 
 PROJECT = Path(__file__).parents[2]
 SCRIPT = PROJECT / "packaging" / "compiled.py"
@@ -97,6 +98,7 @@ def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def run_in(directory: Path, *arguments: str) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    environment |= nested_run_variables()
     done = subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-8_000:]
     return done.stdout
