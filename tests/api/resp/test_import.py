@@ -167,7 +167,7 @@ def test_an_interrupted_import_resumes(node: LocalCluster, source: redis.Redis, 
 def test_import_of_an_address_names_the_right_command(node: LocalCluster, source: redis.Redis) -> None:
     done = node.launch("import", url_of(source), is_checked=False)
     assert done.returncode == 2
-    assert "To import the keys of a Redis server, use `vaultdb import-redis`." in done.stderr
+    assert re.search(r"To import the keys of a Redis server, use `.*launcher\.py import-redis --config ", done.stderr)
 
 
 def test_two_databases_do_not_overwrite_each_other(
