@@ -8,6 +8,8 @@
   loop, multiply the count by the fixture `effort`. `make test` then runs a part, and `make test-long` the full amount.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
   do not assert how long something takes. If something must not expire early, give it a timeout that no test reaches.
+- A failed test is not retried. If a test needs a real TTL, it may use `patient.with_enough_time`, and its docstring
+  says why. The list `TIMING_TESTS` names the tests of redis-py that are retried.
 - A busy machine may cause an election at any moment. A test that cannot tolerate one must wait until the cluster is
   stable.
 - This project's programs are forked from a server that has imported them (fork_server.py). See `cold_start`.

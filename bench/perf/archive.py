@@ -37,11 +37,12 @@ from vaultdb.storage.snapshots.replay import NO_LIMIT
 
 NODES = 3
 CONNECTIONS = 64
-SLOWDOWN_PERCENT_MAX = 10
+RATIO_MIN = 0.9
+"""The least share of the write rate that must remain while the archiver runs."""
 GROWTH_MIB_MAX = 10
 LOST_S_MAX = 3
 COLUMNS = (
-    "writes/s without archiver", "writes/s with archiver", "slowdown (%)", "archiver CPU (% of a core)",
+    "writes/s without archiver", "writes/s with archiver", "ratio", "archiver CPU (% of a core)",
     "archiver memory (MiB)", "memory growth (MiB)", "data loss window (s)",
 )  # fmt: skip
 """The headings of the figures, in the order in which `measure` returns them."""
@@ -92,7 +93,7 @@ def measure_cost(tape: RequestTape, location: str, seconds: float, turns: int, m
     return {
         "writes_per_s_without": statistics.median(without),
         "writes_per_s_with": statistics.median(beside),
-        "slowdown_percent": 100 - 100 * statistics.median(beside) / statistics.median(without),
+        "ratio": statistics.median(beside) / statistics.median(without),
         "archiver_cpu_percent": 100 * cpu_s / memory_s,
         "archiver_mib_max": max(samples),
         "archiver_growth_mib": max(samples[-quarter:]) - max(samples[: 2 * quarter]),
@@ -151,8 +152,11 @@ def main() -> int:
     options = results.parse(parser)
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         figures = measure(options, Path(directory))
-    bounds = {"slowdown_percent": SLOWDOWN_PERCENT_MAX, "archiver_growth_mib": GROWTH_MIB_MAX, "lost_s_max": LOST_S_MAX}
+    bounds = {"archiver_growth_mib": GROWTH_MIB_MAX, "lost_s_max": LOST_S_MAX}
     faults = [f"{name} is above {bound}" for name, bound in bounds.items() if figures[name] > bound]
-    cells = [f"{value:,.0f}" if name.startswith("writes") else f"{value:.1f}" for name, value in figures.items()]
+    if figures["ratio"] < RATIO_MIN:
+        faults.append(f"ratio is below {RATIO_MIN}")
+    decimals = {"writes_per_s_without": 0, "writes_per_s_with": 0, "ratio": 2}
+    cells = [f"{value:,.{decimals.get(name, 1)}f}" for name, value in figures.items()]
     print(tables.table(COLUMNS, [cells]))
     return results.report(results.CampaignResult(figures, faults, options.seed), options.json)

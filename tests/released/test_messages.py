@@ -2,6 +2,8 @@
 releases exchange them during an upgrade.
 """
 
+from msgspec import structs
+
 from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.pubsub.events import parse_record, record_message
 from vaultdb.consensus.members.connectivity import UNREACHED
@@ -26,9 +28,10 @@ def test_the_report_of_broken_links() -> None:
 
 
 def test_the_heartbeats_for_usual_and_long_leases() -> None:
-    frame = bytes.fromhex("9a03a163a169000102030401929704000102030405980d000102030405ce00038a40")
+    frame = bytes.fromhex("9a06a163a169000102030401929704000102030405980d000102030405ce00038a40")
     heartbeats = [Heartbeat(0, 1, 2, 3, 4, 5), LongLeaseHeartbeat(0, 1, 2, 3, 4, 5, 232_000)]
-    assert (peer_format.encode(SENDER, 1, heartbeats), peer_format.decode(frame).items) == (frame, heartbeats)
+    sender = structs.replace(SENDER, version=6)
+    assert (peer_format.encode(sender, 1, heartbeats), peer_format.decode(frame).items) == (frame, heartbeats)
 
 
 def test_the_hash_of_a_held_key() -> None:

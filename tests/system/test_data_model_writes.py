@@ -229,7 +229,10 @@ def test_ttl_is_never_early(three: LocalCluster) -> None:
 
 
 def test_keys_are_deleted_with_their_lease(three: LocalCluster) -> None:
-    """Promise: a keepalive on any node extends a lease. Without keepalives, it expires together with all its keys."""
+    """Promise: a keepalive on any node extends a lease. Without keepalives, it expires together with all its keys.
+
+    The test starts again with a longer TTL if a stall has delayed a keepalive beyond the TTL.
+    """
 
     def scenario(ttl_ms: int) -> None:
         kept_ns = monotonic_ns()

@@ -161,6 +161,9 @@ def token_of(line: str) -> int:
 def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_refused(cluster: LocalCluster) -> None:
     """A lock alone cannot protect against this: the paused holder resumes and continues as if it still held the
     lock.
+
+    The test starts again with a longer TTL if the second holder loses the lock before its first write, as it does after
+    a stall. The next test checks that a lease does not end early.
     """
     vault = Vault(addresses(cluster))
 
@@ -199,6 +202,8 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
     """The holder stops renewing its lease, and does not notice that it has expired.
 
     Planted bug in examples/vault_locks.py: a put without the comparison lets the late write through.
+
+    The test starts again with a longer TTL if the first holder's steps fail after they have taken longer than the TTL.
     """
 
     def scenario(ttl_ms: int) -> None:

@@ -39,7 +39,10 @@ def lifetime_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tu
 
 
 def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
-    """Planted bug: each new leader restarts the TTL."""
+    """Planted bug: each new leader restarts the TTL.
+
+    The test starts again with a longer TTL if the last election was too slow to show whether the TTL was restarted.
+    """
 
     def scenario(ttl_ms: int) -> None:
         sent_ns, acknowledged_ns = put_with_ttl(cluster, ttl_ms)
