@@ -57,7 +57,7 @@ class ScorecardRunner:
         is_met = not found.faults and ((self._is_quick and row.needs_full_run) or row.is_met(found.figures))
         figure = _shown(row.figure, found)
         if found.faults and found.faults[0] not in figure:  # The figures alone may not reveal a violation.
-            figure += f"; a check failed: {found.faults[0]}"
+            figure = f"{figure.removesuffix('.')}; a check failed: {found.faults[0]}"
         return Cells(" ".join(figure.replace("|", " ").split()), peer, "met" if is_met else "missed")
 
     def _run_all(self, row: ScorecardRow, *options: str) -> CampaignResult:
