@@ -164,7 +164,7 @@ def test_a_cluster_is_installed_heals_is_resized_and_upgraded(kubernetes: Kubern
         client = SteadyClient(kubernetes, "https://vaultdb-client:11000", "vaultdb-keys")
 
         before = pods(kubernetes)
-        kubernetes.run("kubectl delete pods -l app=vaultdb --now")
+        kubernetes.delete_pods("-l app=vaultdb", "--now")
         kubernetes.wait_until(lambda: len({*pods(kubernetes).values()} - {None, *before.values()}) == 5, "new pods")
         check_members(kubernetes, 5)
         client.wait_for_writes()

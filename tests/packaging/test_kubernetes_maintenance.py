@@ -51,7 +51,7 @@ def add_machine(kubernetes: Kubernetes, name: str) -> None:
 
 def check_restart_in_place(kubernetes: Kubernetes, machine: str | None) -> None:
     before = placement(kubernetes)
-    kubernetes.run(f"kubectl delete pod vaultdb-{before.index(machine)}")
+    kubernetes.delete_pods(f"vaultdb-{before.index(machine)}")
     assert placement(kubernetes) == before
     check_members(kubernetes, len(before))
 
@@ -113,7 +113,8 @@ def test_an_installation_that_never_fitted_is_repaired_and_a_crowded_machine_is_
         assert "WARNING: 3 of the 3 voters run on machine0" in upgrade(kubernetes, "--set replicas=3")
 
         # A cluster that has served is not taken for a failed installation, even if all its pods are pending.
-        kubernetes.run("kubectl cordon machine0 && kubectl delete pods -l app=vaultdb --now")
+        kubernetes.run("kubectl cordon machine0")
+        kubernetes.delete_pods("-l app=vaultdb", "--now")
         before = kubernetes.get("statefulset vaultdb")["metadata"]["uid"]
         upgrade(kubernetes, "--set replicas=1,hookTimeoutSeconds=10", succeeds=False)
         found = kubernetes.get("statefulset vaultdb")

@@ -80,7 +80,8 @@ def test_backup_restore_and_recovery(kubernetes: Kubernetes) -> None:
         revision = client.write("restored")
         assert revision > 1_000_000_000
         kubernetes.wait_until(lambda: has_applied(kubernetes, "vaultdb-2", revision), "the survivor has the write")
-        kubernetes.run("kubectl delete pvc data-vaultdb-{0,1} --wait=false; kubectl delete pod vaultdb-{0,1} --now")
+        kubernetes.run("kubectl delete pvc data-vaultdb-{0,1} --wait=false")
+        kubernetes.delete_pods("vaultdb-{0,1}", "--now")
         kubernetes.wait_until(lambda: "existing cluster" in kubernetes.log("vaultdb-1", "node"), "an empty node runs")
         assert "The restore wednesday is finished" in (output := kubernetes.run(procedure("from=volumes"))), output
         assert "Recovering from node2" in output

@@ -114,6 +114,19 @@ class Kubernetes:
     def create(self, document: dict[str, Any]) -> None:
         self.run("kubectl create --filename -", stdin=json.dumps(document))
 
+    def delete_pods(self, what: str, options: str = "") -> None:
+        """Delete pods, and wait until they are gone.
+
+        kubectl 1.34 can wait forever if a StatefulSet replaces a pod at once (issue 135562 of Kubernetes).
+        """
+
+        def ids(names: str) -> set[str]:
+            return {*self.run(f"kubectl get pods {names} --output custom-columns=:metadata.uid --no-headers").split()}
+
+        deleted = ids(what)
+        self.run(f"kubectl delete pods {what} {options} --wait=false")
+        self.wait_until(lambda: deleted.isdisjoint(ids("")), "the pods are gone")
+
     def wait_until(self, condition: Callable[[], object], what: str) -> None:
         def check() -> object:
             assert self._process.poll() is None, (self._directory / "kubelet.log").read_text()[-3000:]
