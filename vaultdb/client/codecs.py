@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
 from vaultdb import decimals
+from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.errors import BadRequest
 
 V = TypeVar("V")
@@ -200,7 +200,8 @@ def reads_decimal_text(codec: Codec[Any]) -> bool:
         return codec is not MSGPACK
     try:
         return all(codec.decode(b"%d" % number) in (number, str(number), b"%d" % number) for number in (5, 1234))
-    except Exception:  # noqa: BLE001 - a program's codec may raise anything
+    except Exception as error:  # noqa: BLE001 - a program's codec may raise anything
+        raise_if_foreign(error)
         return False
 
 
@@ -210,7 +211,8 @@ def reads_decimals(codec: Codec[Any]) -> bool:
         return codec is DECIMAL or codec is DECIMAL_JSON
     try:
         return isinstance(codec.decode(b"0.5"), Decimal)
-    except Exception:  # noqa: BLE001 - a program's codec may raise anything
+    except Exception as error:  # noqa: BLE001 - a program's codec may raise anything
+        raise_if_foreign(error)
         return False
 
 
@@ -218,6 +220,8 @@ def preserves_order(codec: Codec[Any]) -> bool:
     """Return whether encoded numbers sort bytewise in numeric order, as unsigned big-endian integers do."""
     encoded = []
     for number in _SAMPLES:
-        with suppress(Exception):  # the codec does not have to take every number
+        try:
             encoded.append(bytes(codec.encode(number)))
+        except Exception as error:  # noqa: BLE001 - the codec does not have to take every number
+            raise_if_foreign(error)
     return len(encoded) > 1 and encoded == sorted(encoded)

@@ -73,7 +73,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         self._batch_keys_max = _BATCH_KEYS_MAX
         self._now_ns = self._executor.proofs.now_ns  # In tests, this clock follows `MemoryNode.advance`.
         self._new_waiter = new_waiter
-        self._generation = forks.generation
+        self._process = forks.process()
         self._lock = threading.RLock()
         self._queue: dict[str, _Update] = {}
         """The unsent values. A key keeps its place when its value is replaced, so that no key starves."""
@@ -131,7 +131,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
                 self._wake_sender()
 
     def _check(self) -> None:
-        if self._generation != forks.generation:
+        if self._process != forks.process():
             raise Lost("a feed cannot be used after a fork; create a new one in the child process")
         if self._error is not None:
             raise copy(self._error) from self._error
@@ -168,7 +168,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         """Refuse further puts, flush unless `error` is an interruption, and end `_send_all`. In a forked child, this
         does nothing.
         """
-        if self._generation != forks.generation:
+        if self._process != forks.process():
             return
         with self._lock:
             self._is_closed = True
@@ -206,7 +206,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         except VaultError as error:
             self._stop(error)
         finally:
-            if self._generation == forks.generation:
+            if self._process == forks.process():
                 self._stop(Lost("the feed has stopped, because its background thread or task has ended"))
 
     def _take_batch(self) -> dict[str, _Update]:

@@ -64,7 +64,7 @@ class Lease(blocks.Uncopyable):
         self.id = lease_id
         self.ttl_s = ttl_s
         self._executor = executor
-        self._generation = forks.generation
+        self._process = forks.process()
         self._on_lost = on_lost
         self._is_ended = False
         self._is_lost = False
@@ -76,7 +76,7 @@ class Lease(blocks.Uncopyable):
         """Whether this process holds the lease, according to its own clock. The lease may still expire before the
         program acts on the answer.
         """
-        return not self._is_ended and self.left_s > 0 and self._generation == forks.generation
+        return not self._is_ended and self.left_s > 0 and self._process == forks.process()
 
     def check(self) -> None:
         """Raises Lost if the lease is no longer held."""

@@ -342,7 +342,7 @@ class Mirror(Mapping[str, V]):
         self._state = state
         self._stop = stop
         self._max_staleness_s = max_staleness_s
-        self._generation = forks.generation
+        self._process = forks.process()
         self._must_warn = False
         """Whether the mirror has been closed, and has not been read since."""
 
@@ -437,7 +437,7 @@ class Mirror(Mapping[str, V]):
     def _followed(self) -> MirrorState[V]:
         if self._state.error is not None:
             raise self._state.error
-        if self._generation != forks.generation:
+        if self._process != forks.process():
             raise Lost("a mirror cannot be used after a fork; create a new one in the child process")
         return self._state
 

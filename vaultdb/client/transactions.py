@@ -106,7 +106,7 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         return other
 
     def _running(self) -> Attempt:
-        if self._scope.generation != forks.generation:
+        if self._scope.process != forks.process():
             raise BadRequest(_FORKED)
         if self._scope.is_over or self._attempt.is_over:
             raise BadRequest("this transaction has ended; use it only inside the function that received it")
@@ -323,7 +323,7 @@ async def transact_async(
 
 
 def _check_finished(scope: Scope, helpers: list[str]) -> None:
-    if scope.generation != forks.generation:
+    if scope.process != forks.process():
         raise BadRequest(_FORKED)
     if names := scope.unfinished or helpers:
         raise BadRequest(

@@ -147,7 +147,7 @@ class _BatcherState:
     """The batcher's state that a forked child must not share with its parent."""
 
     def __init__(self, executor: RequestExecutor) -> None:
-        self.generation = forks.generation
+        self.process = forks.process()
         self.queues = lru_cache(QUEUES_MAX)(partial(_BlockingQueue, executor))
         self.order = executor.write_order()
 
@@ -168,7 +168,7 @@ class BlockingBatcher:
     def submit(self, request: SingleRequest, timeout_s: float) -> Any:
         """Execute a request, possibly batched with others, and return its result."""
         state = self._state
-        if state.generation != forks.generation:
+        if state.process != forks.process():
             state = self._state = _BatcherState(self._executor)
         thread, order = threading.get_ident(), state.order
         kind = kind_of(request, self._executor, self._joint_puts)

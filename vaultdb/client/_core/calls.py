@@ -46,6 +46,7 @@ from vaultdb.client._core.requests import (
     seconds_of,
     value_of,
 )
+from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.client._core.sending.amounts import WholeAmount
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
@@ -91,11 +92,13 @@ class ClientCalls(Generic[V]):
         except VaultError:
             raise
         except Exception as error:
+            raise_if_foreign(error)
             raise BadRequest(f"the {codec.name} codec cannot encode this value: {error}") from error
         if codec not in BUILT_IN:
             try:
                 codec.decode(encoded)
             except Exception as error:
+                raise_if_foreign(error)
                 raise BadRequest(
                     f"cannot store this value, because the {codec.name} codec failed to decode its own output: {error}"
                 ) from error

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
+from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.client.codecs import Codec
 from vaultdb.client.values import Event
 from vaultdb.errors import Unreadable
@@ -56,7 +57,15 @@ def separate_unreadable(event: Event[V]) -> Event[V]:
 
 
 def unreadable_error(codec: Codec[V], key: str, cause: Exception, value: bytes) -> Unreadable:
-    """Return the error for a value whose decoding raised `cause`."""
+    """Return the error for a value whose decoding raised `cause`. Raises `cause` if it is not the codec's."""
+    raise_if_foreign(cause)
+    if not cause.args:  # Another thread may have injected it, which leaves no trace. A real failure happens again.
+        try:
+            codec.decode(value)
+        except Exception as again:  # noqa: BLE001 - A codec of the program may raise anything.
+            raise_if_foreign(again)
+        else:
+            raise cause
     error = Unreadable(f"the {codec.name} codec cannot decode the value of {key!r}: {cause} ({type(cause).__name__})")
     error.__cause__, error.value = cause, value
     return error.naming(key=key)

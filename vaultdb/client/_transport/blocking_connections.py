@@ -54,7 +54,7 @@ class BlockingConnection:
         self._is_readable = _readable_check(self.sock)
         self._name = port.node.name
         self._timeout_s = timeout_s
-        self._generation = forks.generation
+        self._process = forks.process()
         if wire.greeting:
             self.handshake(wire.greeting, wire.is_greeted, timeout_s)
 
@@ -139,7 +139,7 @@ class BlockingConnection:
 
     def abort(self) -> None:
         """Shut the connection down from another thread, which wakes the thread that is reading from it."""
-        if self._generation != forks.generation:  # in a forked child, this would shut down the parent's connection too
+        if self._process != forks.process():  # in a forked child, this would shut down the parent's connection too
             return
         # SSLSocket.shutdown would also discard the TLS state, so use the plain socket class. That of eventlet has no
         # such method, and wraps a plain socket in `fd` instead.
@@ -186,7 +186,7 @@ class BlockingConnectionPool:
         """`trust` is None if the nodes do not use TLS."""
         self._trust = trust
         self._login = login
-        self._generation = forks.generation
+        self._process = forks.process()
         self._idle: dict[NodePort, deque[BlockingConnection]] = {}
         self._connecting: set[NodePort] = set()
         self._close_count = 0
@@ -284,10 +284,10 @@ class BlockingConnectionPool:
     # Idle connections.
 
     def _acquire(self, port: NodePort) -> BlockingConnection | None:
-        if self._generation != forks.generation:
+        if self._process != forks.process():
             self.close()  # these are the child's copies; the parent keeps using its own
             self._connecting = set()
-            self._generation = forks.generation
+            self._process = forks.process()
         idle = self._idle.get(port)
         while idle:
             try:

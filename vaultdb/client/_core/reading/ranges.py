@@ -162,7 +162,7 @@ class ResumingWatcher:
         self._cluster = cluster or ClusterIdentity()
         self._executor = executor
         self._proofs = executor.proofs
-        self._generation = forks.generation
+        self._process = forks.process()
         self._watch = watch._replace(progress_ms=watch.progress_ms or limits.WATCH_HEARTBEAT_MS)
         self.timeout_s = timeout_s
         self._budget = RetryBudget(executor, timeout_s)
@@ -247,8 +247,8 @@ class ResumingWatcher:
         none arrives within `take_s`, or before it is time to read the cluster's revision again. Raises Compacted, and
         the same errors as `open`.
         """
-        if self._generation != forks.generation:  # the parent still reads from the same connection
-            self._generation = forks.generation
+        if self._process != forks.process():  # the parent still reads from the same connection
+            self._process = forks.process()
             self.close()
         if self.stream is None:
             yield from self.open()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
+from vaultdb.client._core.runtime import forks
 from vaultdb.errors import VaultError
 
 T = TypeVar("T")
@@ -17,26 +18,26 @@ _tasks: set[asyncio.Task[None]] = set()
 
 class LoopLocal(Generic[T]):
     """Holds one object per event loop, as threading.local does per thread. A client can outlive its loop, because
-    notebooks and asyncio.run start new ones.
+    notebooks and asyncio.run start new ones. A forked child gets its own objects, even in its parent's loop.
     """
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
-        self._all: dict[asyncio.AbstractEventLoop, T] = {}
+        self._all: dict[tuple[asyncio.AbstractEventLoop, int], T] = {}
 
     def get(self) -> T:
         """Return the object for the running loop, creating it if necessary."""
-        loop = asyncio.get_running_loop()
-        found = self._all.get(loop)
+        owner = asyncio.get_running_loop(), forks.process()
+        found = self._all.get(owner)
         if found is None:
-            for other in [other for other in list(self._all) if other.is_closed()]:
+            for other in [other for other in list(self._all) if other[0].is_closed()]:
                 self._all.pop(other, None)
-            found = self._all[loop] = self._make()
+            found = self._all[owner] = self._make()
         return found
 
     def pop(self) -> T | None:
         """Remove and return the object for the running loop, or None if there is none."""
-        return self._all.pop(asyncio.get_running_loop(), None)
+        return self._all.pop((asyncio.get_running_loop(), forks.process()), None)
 
 
 class LoopEvent:

@@ -103,7 +103,7 @@ class _ProcessState:
     """The executor's state that a forked child must not share with its parent."""
 
     def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int]) -> None:
-        self.generation = forks.generation
+        self.process = forks.process()
         self.order = WriteOrder(now_ns)
         self.read_router = read_router
         self.sessions = SessionPool(uuid.uuid4().hex)
@@ -385,12 +385,13 @@ class RequestExecutor:
 
     def _process_state(self) -> _ProcessState:
         """Return the state of this process, which is reset after a fork."""
-        if self._state.generation != forks.generation:
+        if self._state.process != forks.process():
             # With the parent's random numbers, all children would read from the same node.
-            self._state = _ProcessState(ReadRouter(self.nodes, random.Random(), self.now_ns), self.now_ns)
-            self._next_discovery_ns = 0
+            state = _ProcessState(ReadRouter(self.nodes, random.Random(), self.now_ns), self.now_ns)
             for node in self.nodes.all:
                 node.in_flight.clear()  # those calls belong to the parent's threads
+            if self._state.process != state.process:  # Another thread may have been quicker.
+                self._state, self._next_discovery_ns = state, 0
         return self._state
 
 

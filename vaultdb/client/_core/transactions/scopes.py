@@ -20,7 +20,7 @@ class Scope:
         """`attempt` is the `transact.Attempt` that buffers the function's writes."""
         self.executor = executor
         self.attempt = attempt
-        self.generation = forks.generation
+        self.process = forks.process()
         self.enclosing: list[Scope] = [scope for scope in _stack() if not scope.is_over]
         self.is_over: bool = False
         self.unfinished: list[str] = []
@@ -59,7 +59,7 @@ class Scope:
 
 def _stack() -> list[Scope]:
     scope = innermost.get()
-    return [] if scope is None or scope.generation != forks.generation else [scope, *scope.enclosing]
+    return [] if scope is None or scope.process != forks.process() else [scope, *scope.enclosing]
 
 
 def running(executor: RequestExecutor) -> Scope | None:
