@@ -19,7 +19,7 @@ ROOT = Path(__file__).parent.parent
 
 BASE = {"decimals", "errors", "limits", "versions"}
 SHARED = {"config", "net", "runtime", *BASE}
-CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", *BASE}
+CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", "runtime.interrupts", *BASE}
 API = {"btree", "kv", "wire", *SHARED}
 
 ALLOWED: dict[str, set[str]] = {

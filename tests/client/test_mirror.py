@@ -69,6 +69,7 @@ def test_a_mirror_recovers_when_history_is_gone(address: str, node: LocalCluster
         for _ in range(2 * HISTORY_REVISIONS):
             client.put("c/a", b"3")
         follower = BackgroundRunner(copy.follow(), client._transport, "a follower")
+        follower.start()
         wait_until(lambda: results, "it has loaded again")
         follower.stop()
         assert results[0].changes == {"c/a": b"3", "c/b": None}

@@ -182,7 +182,7 @@ def test_a_consumer_continues_after_the_history_and_its_cursor_are_gone(
     def expire(*_: object) -> None:
         raise errors.CursorExpired
 
-    monkeypatch.setattr(ranges.Paginator, "_limit", lambda _: 2)
+    monkeypatch.setattr(ranges, "_page_limit", lambda _: 2)
     monkeypatch.setattr(ranges.Paginator, "_continue_on", expire)
     fill(vault, 2)
     with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:

@@ -44,7 +44,11 @@ def cluster_with(holder: bytes | None, answers: int, txn: VaultError | None = No
 
 
 def acquire(cluster: Cluster, wait_s: float) -> None:
-    cluster.run(acquire_lock(ClientCalls(cluster.executor, BYTES), "report", "me", 60, wait_s, None))
+    cluster.run(
+        acquire_lock(
+            Lock(cluster.executor, "", 0, 60, None), ClientCalls(cluster.executor, BYTES), "report", "me", wait_s
+        )
+    )
 
 
 @pytest.mark.parametrize("wait_s", [0, 5])

@@ -11,6 +11,7 @@ from typing import TypeVar
 from vaultdb.client._core.sending.executor import RequestExecutor, RetryBudget
 from vaultdb.errors import Busy, Unavailable, VaultError
 from vaultdb.runtime import clock
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 T = TypeVar("T")
 Address = tuple[str, int]
@@ -63,6 +64,7 @@ class Failover:
                 try:
                     result = attempt((node.dns_name, node.port))
                 except VaultError as error:
+                    raise_if_foreign(error)
                     if not may_retry(error):
                         raise
                     nodes.failed(node, clock.monotonic_ns(), started_ns)

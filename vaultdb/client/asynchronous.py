@@ -19,14 +19,14 @@ from vaultdb.client._core.runtime.blocks import entered_once, is_interrupted
 from vaultdb.client._core.steps import Steps, run_async
 from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
-from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive, take_first
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import AsyncChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import AsyncConsumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
 from vaultdb.client.feeds import AsyncFeed
-from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
+from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
 from vaultdb.client.times import resolved
 from vaultdb.client.transactions import AsyncTransaction, transact_async
@@ -46,7 +46,6 @@ from vaultdb.client.values import (
 W = TypeVar("W")
 T = TypeVar("T")
 P = ParamSpec("P")
-L = TypeVar("L", bound=Lease)
 
 
 class AsyncClient(BaseClient[V]):
@@ -441,8 +440,8 @@ class AsyncClient(BaseClient[V]):
         `on_lost` is called in the event loop, and awaited if it is asynchronous. The end of the `with` does not cancel
         it, but waits for it for up to `ttl_s` unless the task is cancelled.
         """
-        on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
+        lease = self._new_lease(Lease, ttl_s, callbacks.for_async("on_lost", on_lost))
+        async with self._keep_alive(lease, lease._grant(self._calls)):
             yield lease
 
     @entered_once
@@ -457,9 +456,9 @@ class AsyncClient(BaseClient[V]):
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
         """Acquire an exclusive lock for the duration of the `with`. Raises Taken if it is not free within `wait_s`."""
-        on_lost = callbacks.for_async("on_lost", on_lost)
-        steps = acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost, self._current)
-        async with self._keep_alive(steps) as lock:
+        lock = self._new_lease(Lock, ttl_s, callbacks.for_async("on_lost", on_lost))
+        steps = acquire_lock(lock, self._calls, name, owner or whoami(), wait_s, self._current)
+        async with self._keep_alive(lock, steps):
             yield lock
 
     @entered_once
@@ -474,28 +473,39 @@ class AsyncClient(BaseClient[V]):
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
         """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
-        on_lost = callbacks.for_async("on_lost", on_lost)
-        steps = acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost, self._current)
-        async with self._keep_alive(steps) as lock:
+        lock = self._new_lease(Lock, ttl_s, callbacks.for_async("on_lost", on_lost))
+        steps = acquire_lock(lock, self._calls, f"election/{name}", candidate, wait_s, self._current)
+        async with self._keep_alive(lock, steps):
             yield lock
 
     @asynccontextmanager
-    async def _keep_alive(self, steps: Steps[L]) -> AsyncIterator[L]:
-        lease = await self._run(steps)
-        lease._run = self._run
-        keeper = event_loops.start(self._execute(lease._keep_renewing()), f"vaultdb keeps {lease}")
-        ending: BaseException | None = None
+    async def _keep_alive(self, lease: Lease, acquisition: Steps[None]) -> AsyncIterator[None]:
+        """Acquire a lease, and renew it until the end of the `with`."""
         try:
-            yield lease
+            await self._run(acquisition)
+            keeper = event_loops.start(self._execute(lease._keep_renewing()), f"vaultdb keeps {lease}")
+            ending: BaseException | None = None
+            try:
+                yield
+            except BaseException as error:
+                ending = error
+                raise
+            finally:
+                if not lease._is_lost:
+                    keeper.cancel()
+                    await self._execute(lease._leave(ending))
+                elif not is_interrupted(ending):  # `on_lost` may have cancelled this task, and now be waiting for it.
+                    await asyncio.wait([keeper], timeout=lease.ttl_s)
         except BaseException as error:
-            ending = error
+            lease._abandon(error)
             raise
-        finally:
-            if not lease._is_lost:
-                keeper.cancel()
-                await self._execute(lease._leave(ending))
-            elif not is_interrupted(ending):  # `on_lost` may have cancelled this task, and now be waiting for it.
-                await asyncio.wait([keeper], timeout=lease.ttl_s)
+
+    async def _release(self, lease: Lease, steps: Steps[None]) -> None:
+        try:
+            await self._run(steps)
+        except BaseException as error:
+            lease._abandon(error)
+            raise
 
 
 class AsyncHistoricalView(Generic[V]):
@@ -542,14 +552,11 @@ class AsyncScanIterator(BaseScanIterator[V]):
         return self
 
     async def __anext__(self) -> Entry[V]:
-        if (entry := self._next()) is not None:
-            return entry
-        with exclusive(self._reading):
-            while (entry := self._next()) is None:
-                if self._pages.is_exhausted:
-                    raise StopAsyncIteration
-                await self._client._run(self._fetch())
-        return entry
+        while not self._rows:
+            if self._pages.is_exhausted:
+                raise StopAsyncIteration
+            await self._client._run(self._fetch())
+        return take_first(self._rows, self._decode)
 
 
 class AsyncWatchIterator(BaseWatchIterator[V]):
@@ -560,11 +567,9 @@ class AsyncWatchIterator(BaseWatchIterator[V]):
 
     async def __anext__(self) -> Event[V]:
         with exclusive(self._reading):
-            while (event := self._next()) is None:
-                self._received.extend(await self._client._run(self._watcher.changes()))
-                if not self._received:
-                    raise StopAsyncIteration
-        return event
+            while self._needs_events():
+                await self._client._run(self._watcher.read_into(self._received))
+        return self._next(StopAsyncIteration)
 
     async def __aenter__(self) -> Self:
         await self._client._run(self._watcher.open())

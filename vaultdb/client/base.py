@@ -6,7 +6,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
@@ -22,9 +22,11 @@ from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, nodes_or_default
+from vaultdb.client.locks import L, OnLost
 from vaultdb.client.values import Entry, Event
 from vaultdb.errors import BadRequest, Unreadable
 from vaultdb.net.tokens import TokenSource
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -34,6 +36,7 @@ else:
     from typing import TypeVar
 
     V = TypeVar("V")
+T = TypeVar("T")
 
 _default_clients: WeakValueDictionary[int, BaseClient[Any]] = WeakValueDictionary()
 """The clients that were created without an address, by their `id`."""
@@ -106,6 +109,16 @@ class BaseClient(Generic[V]):
             _default_clients[id(other)] = other
         return other
 
+    def _background_pool(self) -> BlockingConnectionPool:
+        """Return separate connections, for a thread that works independently of any call or event loop."""
+        return BlockingConnectionPool(self._transport._trust, self._transport._login)
+
+    def _new_lease(self, kind: type[L], ttl_s: float, on_lost: OnLost | None) -> L:
+        """Return a lease that has not been granted yet, so that it has an owner before anything is sent."""
+        lease = kind(self._calls.executor, "", 0, 0, on_lost)
+        lease.ttl_s, lease._client = ttl_s, self
+        return lease
+
     def _submit(self, request: SingleRequest) -> Any:
         """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
         awaitable.
@@ -144,6 +157,19 @@ def exclusive(lock: threading.Lock) -> threading.Lock:
     return lock
 
 
+def take_first(items: deque[Any], decode: Callable[[Any], T]) -> T:
+    """Remove, decode and return the first of an iterator's items. After an interrupt, the item is still there."""
+    item = items[0]
+    del items[0]
+    try:
+        return decode(item)
+    except Unreadable:
+        raise
+    except BaseException:
+        items.appendleft(item)
+        raise
+
+
 class BaseScanIterator(Uncopyable, Generic[V]):
     """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails, or after an hour;
     start a new scan then.
@@ -153,7 +179,7 @@ class BaseScanIterator(Uncopyable, Generic[V]):
         self._client = client
         self._reading = threading.Lock()
         self._pages = pages
-        self._rows: Iterator[tuple[str, bytes, int]] = iter(())
+        self._rows: deque[tuple[str, bytes, int]] = deque()
         self._stop_keeper: Callable[[], object] | None = None
 
     @property
@@ -166,21 +192,23 @@ class BaseScanIterator(Uncopyable, Generic[V]):
 
         AsyncClient uses a thread too, because a loop over the entries need not yield to the event loop.
         """
-        self._rows = iter((yield from self._pages.next()).rows)
+        with exclusive(self._reading):
+            while not self._rows and not self._pages.is_exhausted:
+                self._rows += (yield from self._pages.next()).rows
         if self._stop_keeper is None and self._pages.has_cursor:
-            pool = BlockingConnectionPool(self._client._transport._trust, self._client._transport._login)
-            with suppress(RuntimeError):  # No more threads are available, or the program is ending.
-                keeper = BackgroundRunner(_keep_cursor(self._pages, pool), pool, "vaultdb keeps a cursor")
-                self._stop_keeper = weakref.finalize(self, keeper.stop)
+            pool = self._client._background_pool()
+            keeper = BackgroundRunner(_keep_cursor(self._pages, pool), pool, "vaultdb keeps a cursor")
+            self._stop_keeper = weakref.finalize(self, keeper.stop)
+            try:
+                keeper.start()
+            except RuntimeError as error:  # No more threads are available, or the program is ending.
+                raise_if_foreign(error)
         elif self._stop_keeper is not None and self._pages.is_exhausted:
             self._stop_keeper()
 
-    def _next(self) -> Entry[V] | None:
-        """Return the next entry of the current page, or None at the end of the page."""
-        for key, value, revision in self._rows:
-            entry: Entry[V] = self._client._calls.row(self._pages, key, value, revision)
-            return entry
-        return None
+    def _decode(self, row: tuple[str, bytes, int]) -> Entry[V]:
+        entry: Entry[V] = self._client._calls.row(self._pages, *row)
+        return entry
 
 
 def _keep_cursor(pages: Paginator, pool: BlockingConnectionPool) -> Steps[None]:
@@ -206,20 +234,23 @@ class BaseWatchIterator(Uncopyable, Generic[V]):
         """End the watch. This may be called from another thread or task."""
         self._watcher.end()
 
-    def _next(self) -> Event[V] | None:
-        """Return the next buffered event, or None if the buffer is empty."""
-        if self._received and not self._decoded:
+    def _needs_events(self) -> bool:
+        """Decode the next event with changes, unless one is ready. Return whether more have to be received first."""
+        while self._received and not self._decoded:
             event: Event[V] = self._client._calls.event(self._received[0])
-            self._received.popleft()  # Only after decoding, so that an interrupt in the codec loses no event.
-            if not event.unreadable:
-                return event
-            for error in event.unreadable.values():
+            for error in (errors := event.unreadable.values()):
                 error.revision = event.revision
-                self._decoded.append(error)
-            if event.changes:
-                self._decoded.append(event)
+            self._decoded += [*errors, event] if event.changes else errors
+            del self._received[0]
+        return not self._decoded and not self._watcher.is_ended
+
+    def _next(self, end: type[Exception]) -> Event[V]:
         if not self._decoded:
-            return None
-        if isinstance(first := self._decoded.popleft(), Unreadable):
-            raise first
-        return first
+            raise end
+        return take_first(self._decoded, _raise_unreadable)
+
+
+def _raise_unreadable(item: Event[V] | Unreadable) -> Event[V]:
+    if isinstance(item, Unreadable):
+        raise item
+    return item

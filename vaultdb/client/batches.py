@@ -64,6 +64,7 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         self._calls = calls
         self._operations: list[Operation] = []
         self._pending: list[PendingResult[Any]] = []
+        self._count = 0
         self._sent = 0
         """The number of operations that `send` has taken."""
         self._is_closed = False
@@ -106,8 +107,9 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         with self._lock:
             if self._is_closed:
                 raise BadRequest("this batch has already been sent or discarded; create a new one")
-            self._operations.append(operation)
-            self._pending.append(pending)
+            self._operations += [operation]  # An interrupt could follow a call of `append`.
+            self._pending += [pending]
+            self._count += 1
         return pending
 
     def send(self) -> Any:
@@ -123,7 +125,7 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         if isinstance(error, GeneratorExit | None) and not blocks.is_abandoned(error):
             yield from self._send_collected()
         elif unsent := self._pending[self._sent :]:
-            self._sent += len(unsent)
+            self._sent = self._count
             reason = f"its `with` block was left with {type(error).__name__}"
             for pending in unsent:
                 pending._resolve(None, BadRequest(f"the batch has not been sent, because {reason}"))
@@ -135,7 +137,7 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         """
         with self._lock:
             operations, results = self._operations[self._sent :], self._pending[self._sent :]
-            self._sent += len(operations)
+            self._sent = self._count
         not_sent = Unavailable("the operation was not sent, because the batch timed out or was interrupted")
         for pending in results:
             pending._resolve(None, not_sent)

@@ -16,17 +16,18 @@ from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.runtime import callbacks
 from vaultdb.client._core.runtime.background import BackgroundRunner
 from vaultdb.client._core.runtime.blocks import entered_once
+from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
-from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V, exclusive, take_first
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import ChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import Consumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
 from vaultdb.client.feeds import Feed
-from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
+from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock
 from vaultdb.client.mirrors import Mirror, MirrorState
 from vaultdb.client.times import resolved
 from vaultdb.client.transactions import Transaction, transact
@@ -190,7 +191,13 @@ class Client(BaseClient[V]):
             for runner in runners:
                 runner.stop()
 
-        return Mirror(copy, stop, max_staleness_s)
+        try:
+            for runner in runners:
+                runner.start()
+            return Mirror(copy, stop, max_staleness_s)
+        except BaseException:
+            stop()
+            raise
 
     # History.
 
@@ -378,14 +385,20 @@ class Client(BaseClient[V]):
         A key is deleted `ttl_s` after its last write. A value that is older than `max_delay_s` or `ttl_s` is dropped
         instead of being sent or retried. The end of the `with` calls `flush`, except after Ctrl-C.
         """
-        feed: Feed[V] = Feed(self, ttl_s, max_delay_s, threading.Event)
+        feed: Feed[V] = Feed(self, ttl_s, max_delay_s, ThreadEvent)
         sender = BackgroundRunner(feed._send_all(), self._transport, "vaultdb sends a feed")
+        ending: BaseException | None = None
         try:
+            sender.start()
             yield feed
         except BaseException as error:
-            self._execute(feed._leave(error, sender.stop))
+            ending = error
             raise
-        self._execute(feed._leave(None, sender.stop))
+        finally:
+            try:
+                self._execute(feed._leave(ending, sender.stop))
+            finally:
+                feed._close(sender.stop)
 
     # Tapes.
 
@@ -454,9 +467,8 @@ class Client(BaseClient[V]):
         or about `ttl_s` after this process dies, and later if the cluster has no leader. `on_lost` is called in
         another thread if the lease is lost.
         """
-        on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
-            yield lease
+        lease = self._new_lease(Lease, ttl_s, callbacks.for_blocking("on_lost", on_lost))
+        return self._keep_alive(lease, lease._grant(self._calls))
 
     @entered_once
     @contextmanager
@@ -474,9 +486,8 @@ class Client(BaseClient[V]):
         Others can acquire the lock `ttl_s` after this process dies or is cut off, so compare `lock.held` in each
         transaction that the lock protects. `owner` is stored in the key `lock/<name>`, where others can read it.
         """
-        on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
-            yield lock
+        lock = self._new_lease(Lock, ttl_s, callbacks.for_blocking("on_lost", on_lost))
+        return self._keep_alive(lock, acquire_lock(lock, self._calls, name, owner or whoami(), wait_s))
 
     @entered_once
     @contextmanager
@@ -494,24 +505,37 @@ class Client(BaseClient[V]):
 
         The key `lock/election/<name>` contains the name of the leader. Others can read or watch it.
         """
-        on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._keep_alive(acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
-            yield lock
+        lock = self._new_lease(Lock, ttl_s, callbacks.for_blocking("on_lost", on_lost))
+        return self._keep_alive(lock, acquire_lock(lock, self._calls, f"election/{name}", candidate, wait_s))
 
-    @contextmanager
-    def _keep_alive(self, steps: Steps[L]) -> Iterator[L]:
-        lease = self._run(steps)
-        lease._run = self._run
-        keeper = BackgroundRunner(lease._keep_renewing(), self._transport, f"vaultdb keeps {lease}")
-        ending: BaseException | None = None
+    def _keep_alive(self, lease: L, acquisition: Steps[None]) -> Iterator[L]:
+        """Acquire a lease, and renew it for as long as this generator is suspended."""
+        keeper = None
         try:
-            yield lease
+            self._run(acquisition)
+            keeper = BackgroundRunner(lease._keep_renewing(), self._transport, f"vaultdb keeps {lease}")
+            keeper.start()
+            ending: BaseException | None = None
+            try:
+                yield lease
+            except BaseException as error:
+                ending = error
+                raise
+            finally:
+                keeper.stop()
+                self._execute(lease._leave(ending))
         except BaseException as error:
-            ending = error
+            lease._abandon(error)
+            if keeper is not None:
+                keeper.stop()
             raise
-        finally:
-            keeper.stop()
-            self._execute(lease._leave(ending))
+
+    def _release(self, lease: Lease, steps: Steps[None]) -> None:
+        try:
+            self._run(steps)
+        except BaseException as error:
+            lease._abandon(error)
+            raise
 
 
 class HistoricalView(Generic[V]):
@@ -556,14 +580,11 @@ class ScanIterator(BaseScanIterator[V]):
         return self
 
     def __next__(self) -> Entry[V]:
-        if (entry := self._next()) is not None:
-            return entry
-        with exclusive(self._reading):
-            while (entry := self._next()) is None:
-                if self._pages.is_exhausted:
-                    raise StopIteration
-                self._client._run(self._fetch())
-        return entry
+        while not self._rows:
+            if self._pages.is_exhausted:
+                raise StopIteration
+            self._client._run(self._fetch())
+        return take_first(self._rows, self._decode)
 
 
 class WatchIterator(BaseWatchIterator[V]):
@@ -574,11 +595,9 @@ class WatchIterator(BaseWatchIterator[V]):
 
     def __next__(self) -> Event[V]:
         with exclusive(self._reading):
-            while (event := self._next()) is None:
-                self._received.extend(self._client._run(self._watcher.changes()))
-                if not self._received:
-                    raise StopIteration
-        return event
+            while self._needs_events():
+                self._client._run(self._watcher.read_into(self._received))
+        return self._next(StopIteration)
 
     def __enter__(self) -> Self:
         return self

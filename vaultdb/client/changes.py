@@ -8,7 +8,8 @@ from typing import Any, Generic, Protocol, Self
 
 from vaultdb.client._core.revisions.history import ChangePages
 from vaultdb.client._core.runtime.blocks import Uncopyable
-from vaultdb.client.base import V, exclusive
+from vaultdb.client._core.steps import Steps
+from vaultdb.client.base import V, exclusive, take_first
 from vaultdb.client.values import Change
 from vaultdb.files import change_csv
 
@@ -39,12 +40,12 @@ class _BaseChangeIterator(Uncopyable, Generic[V]):
         """
         return self._pages.missing_before
 
-    @property
-    def _needs_page(self) -> bool:
-        return not self._changes and not self._pages.is_exhausted
+    def _fetch(self) -> Steps[None]:
+        with exclusive(self._reading):
+            while not self._changes and not self._pages.is_exhausted:
+                self._changes += yield from self._pages.next()
 
-    def _decode_next(self) -> Change[V]:
-        change: Any = self._changes.popleft()
+    def _decode(self, change: Any) -> Change[V]:
         if change.value is not None:
             change = change._replace(value=self._client._calls.decode(change.key, change.value))
         return change  # type: ignore[no-any-return]
@@ -52,10 +53,12 @@ class _BaseChangeIterator(Uncopyable, Generic[V]):
     def _write_buffered(self, file: TextFile) -> int:
         count = len(self._changes)
         while self._changes:
-            key, revision, value, _, time, by, cause, purged = self._changes.popleft()
+            key, revision, value, _, time, by, cause, purged = self._changes[0]
             text = None if time is None else time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
             key = key.encode(errors="surrogateescape").decode(errors="replace")
-            file.write(change_csv.line(revision, text, key, False if purged else value, by, cause))
+            line = change_csv.line(revision, text, key, False if purged else value, by, cause)
+            del self._changes[0]
+            file.write(line)
         return count
 
 
@@ -68,7 +71,7 @@ class ChangeIterator(_BaseChangeIterator[V]):
     def __next__(self) -> Change[V]:
         if not self._fill():
             raise StopIteration
-        return self._decode_next()
+        return take_first(self._changes, self._decode)
 
     def write_csv(self, file: TextFile) -> int:
         """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
@@ -82,9 +85,8 @@ class ChangeIterator(_BaseChangeIterator[V]):
         return count
 
     def _fill(self) -> bool:
-        with exclusive(self._reading):
-            while self._needs_page:
-                self._changes += self._client._run(self._pages.next())
+        if not self._changes:
+            self._client._run(self._fetch())
         return bool(self._changes)
 
 
@@ -97,7 +99,7 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
     async def __anext__(self) -> Change[V]:
         if not await self._fill():
             raise StopAsyncIteration
-        return self._decode_next()
+        return take_first(self._changes, self._decode)
 
     async def write_csv(self, file: TextFile) -> int:
         """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
@@ -111,7 +113,6 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
         return count
 
     async def _fill(self) -> bool:
-        with exclusive(self._reading):
-            while self._needs_page:
-                self._changes += await self._client._run(self._pages.next())
+        if not self._changes:
+            await self._client._run(self._fetch())
         return bool(self._changes)

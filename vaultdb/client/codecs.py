@@ -9,8 +9,8 @@ from decimal import Decimal
 from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
 from vaultdb import decimals
-from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.errors import BadRequest
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 V = TypeVar("V")
 

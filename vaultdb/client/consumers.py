@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from typing import Any, Generic, NamedTuple, Self
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
@@ -42,6 +42,7 @@ from vaultdb.errors import (
     shown,
 )
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.interrupts import is_inside_call
 
 _POSITIONS = "consumer/"
 _LOCKS = "lock/"
@@ -68,10 +69,19 @@ class _Commit(NamedTuple):
     """The first entry that the program has named in this commit, or None if it has named none."""
 
 
+class _Peeked(NamedTuple):
+    """What follows the position `start` of a reader, up to the number `end`: either entries or an error."""
+
+    reader: TapeReader
+    start: int
+    end: int
+    entries: list[TapeEntry[Any]]
+    error: Gap | Unreadable | None = None
+
+
 class BaseConsumer(Uncopyable, Generic[V]):
     """The logic that Consumer and AsyncConsumer share. It does no I/O."""
 
-    _lock: Lock
     _reader: TapeReader
 
     def __init__(
@@ -86,7 +96,8 @@ class BaseConsumer(Uncopyable, Generic[V]):
         self._client = client
         self._calls: ClientCalls[V] = client._calls
         self._key = key_of(f"{_POSITIONS}{name}/{prefix}")
-        self._lock_options = owner or whoami(), ttl_s, wait_s
+        self._lock: Lock = client._new_lease(Lock, ttl_s, None)
+        self._lock_options = owner or whoami(), wait_s
         self._stored_revision = 0
         """The revision of the key that stores this consumer's position, or 0 until this process has acquired the
         consumer's lock.
@@ -114,11 +125,11 @@ class BaseConsumer(Uncopyable, Generic[V]):
     def __str__(self) -> str:
         return f"the consumer {self.name!r} of {self.prefix!r}"
 
-    def _activate(self) -> Steps[Lock]:
+    def _activate(self) -> Steps[None]:
         """Acquire the consumer's lock, waiting if necessary, and read its stored position. A missing position is stored
         as 0, so that `consumers` lists the new consumer and its lag.
         """
-        lock = yield from acquire_lock(self._calls, self._key, *self._lock_options, None, self._client._current)
+        yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current)
         key = Key(self._key, codec=BYTES)
         # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
         read = [key.get(), Key(self.prefix).last_number()]
@@ -126,11 +137,10 @@ class BaseConsumer(Uncopyable, Generic[V]):
             stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
             position = _checked_position(self._key, stored.value)
         except VaultError:
-            yield from lock._release()
+            yield from self._lock._release()
             raise
         self._move_to(position)
-        self._lock, self._stored_revision, self._stored_position = lock, stored.revision, position
-        return lock
+        self._stored_revision, self._stored_position = stored.revision, position
 
     def _move_to(self, position: int) -> None:
         self._reader = TapeReader(self._calls, self.prefix, position)
@@ -151,14 +161,17 @@ class BaseConsumer(Uncopyable, Generic[V]):
         self._move_to(number - 1)
         self._reader.cluster = previous.cluster
 
-    def _poll(self, limit: int, wait_s: float | None) -> Steps[list[TapeEntry[V]]]:
+    def _poll(self, limit: int, wait_s: float | None) -> Steps[_Peeked | None]:
+        """Wait for the next entries, but do not move the position. Return None if there are none."""
         limit = integer_of("limit must be a positive integer", limit, least=1)
         now_ns = self._calls.executor.now_ns
         left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative")
         deadline_ns, is_over = now_ns() + left_s * NS_PER_S, False
         while self._polling.locked():
             if now_ns() >= deadline_ns and self._reader.is_live:
-                return []
+                return None
+            if is_inside_call():
+                raise BadRequest(f"{self} is being read, and a signal handler cannot wait for that to end")
             yield SleepStep(_TURN_S)
         try:
             with self._polling:
@@ -166,12 +179,12 @@ class BaseConsumer(Uncopyable, Generic[V]):
                 while not self._is_closed:
                     self._check()
                     self._lock._user = self._client._current()
-                    if (entries := self._take(limit)) or is_over:
-                        return entries
+                    if (peeked := self._peek(limit)) or is_over:
+                        return peeked
                     was_live = self._reader.is_live
                     yield from self._receive((deadline_ns - now_ns()) / NS_PER_S)
                     is_over = was_live and self._reader.is_live and now_ns() >= deadline_ns
-                return []
+                return None
         finally:
             if self._is_closed:
                 self._end()
@@ -196,31 +209,42 @@ class BaseConsumer(Uncopyable, Generic[V]):
             deadline_ns = since_ns + int(self._calls.timeout_s * NS_PER_S)
             executor.retry_log.report(error, since_ns, executor.now_ns(), deadline_ns)
 
-    def _take(self, limit: int) -> list[TapeEntry[V]]:
+    def _peek(self, limit: int) -> _Peeked | None:
         """Return up to `limit` received entries, stopping before a gap in the numbers or an unreadable value. If the
-        very next entry is missing or unreadable, move the position past it and raise Gap or Unreadable.
+        very next entry is missing or unreadable, return Gap or Unreadable instead.
         """
-        received = self._reader.entries
-        taken: list[TapeEntry[V]] = []
-        while received and len(taken) < limit:
-            number, value, revision = received[0]
-            if number > self.position + 1:
-                if taken:
-                    break
-                first, self.position = self.position + 1, number - 1
-                raise Gap(self.prefix, first, self.position)
+        reader, start = self._reader, self.position
+        received = reader.entries
+        while received and received[0].number <= start:
+            received.popleft()
+        found: list[TapeEntry[V]] = []
+        for number, value, revision in received:
+            if len(found) == limit or (found and number > found[-1].number + 1):
+                break
+            if not found and number > start + 1:
+                return _Peeked(reader, start, number - 1, [], Gap(self.prefix, start + 1, number - 1))
             if value is not None:
                 key = entry_key(self.prefix, number)
                 try:
-                    taken.append(TapeEntry(number, key, self._calls.decode(key, value), revision))
+                    found.append(TapeEntry(number, key, self._calls.decode(key, value), revision))
                 except Unreadable as error:
-                    if taken:
+                    if found:
                         break
-                    self.position = error.number = received.popleft().number
-                    raise
-                self.position = number
-            received.popleft()
-        return taken
+                    error.number = number
+                    return _Peeked(reader, start, number, [], error)
+        return _Peeked(reader, start, found[-1].number, found) if found else None
+
+    def _advance(self, peeked: _Peeked) -> bool:
+        """Move past what was peeked at, and raise it if it is an error. Return False if another thread was quicker.
+
+        This is the last step of `poll`, and it makes no call, so neither an interrupt nor a thread comes in between.
+        """
+        if peeked.reader is not self._reader or peeked.start != self.position:
+            return False
+        self.position = peeked.end
+        if peeked.error is not None:
+            raise peeked.error
+        return True
 
     def _commit(
         self,
@@ -295,6 +319,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
             then = [*operations, key.put(b"%d" % commit.position)]
             try:
                 outcome = yield from calls.txn(compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True)
+                return self._on_commit(commit, outcome)
             except Rejected:
                 raise
             except Unreadable as error:
@@ -303,7 +328,6 @@ class BaseConsumer(Uncopyable, Generic[V]):
             except BaseException:
                 self._is_undecided = True
                 raise
-            return self._on_commit(commit, outcome)
 
     def _on_commit(self, commit: _Commit, outcome: Outcome) -> Outcome:
         """Return the outcome of a commit's transaction, without the results of the operations that the consumer added.
@@ -354,7 +378,11 @@ class Consumer(BaseConsumer[V]):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._held = ExitStack()
-        self._held.enter_context(self._client._keep_alive(self._activate()))
+        try:
+            self._held.enter_context(contextmanager(self._client._keep_alive)(self._lock, self._activate()))
+        except BaseException as error:
+            self._lock._abandon(error)
+            raise
 
     def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none arrived
@@ -363,8 +391,11 @@ class Consumer(BaseConsumer[V]):
         Raises Unavailable if stored entries cannot be read within `wait_s` or 5 s, whichever is longer, or if no node
         has been reachable for the client's timeout.
         """
-        entries: list[TapeEntry[V]] = self._client._run(self._poll(limit, wait_s))
-        return entries
+        peeked: _Peeked | None
+        while peeked := self._client._run(self._poll(limit, wait_s)):
+            if self._advance(peeked):
+                return peeked.entries
+        return []
 
     def commit(
         self, *compare: Comparison, then: Iterable[Operation] | Operation = (), through: Through = None
@@ -387,8 +418,12 @@ class Consumer(BaseConsumer[V]):
 
     def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another thread."""
-        self._end()
-        self._held.close()
+        try:
+            self._end()
+            self._held.close()
+        except BaseException as error:
+            self._lock._abandon(error)
+            raise
 
     def __iter__(self) -> Self:
         return self
@@ -418,8 +453,11 @@ class AsyncConsumer(BaseConsumer[V]):
     async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
         await self.__aenter__()
-        entries: list[TapeEntry[V]] = await self._client._run(self._poll(limit, wait_s))
-        return entries
+        peeked: _Peeked | None
+        while peeked := await self._client._run(self._poll(limit, wait_s)):
+            if self._advance(peeked):
+                return peeked.entries
+        return []
 
     @starts_when_called
     async def commit(
@@ -456,7 +494,7 @@ class AsyncConsumer(BaseConsumer[V]):
     async def __aenter__(self) -> Self:
         async with self._activating:
             if not self._stored_revision and not self._is_closed:
-                await self._held.enter_async_context(self._client._keep_alive(self._activate()))
+                await self._held.enter_async_context(self._client._keep_alive(self._lock, self._activate()))
                 if self._is_closed:  # by another task, while this one waited for the lock
                     await self.close()
         return self

@@ -8,12 +8,15 @@ cluster is available, because a node without a leader would hold the next batch 
 
 from __future__ import annotations
 
+import atexit
 import threading
+from collections import ChainMap
 from collections.abc import Callable
 from copy import copy
 from itertools import islice
 from math import inf
 from typing import Any, Generic
+from weakref import WeakSet
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
@@ -77,6 +80,8 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         self._lock = threading.RLock()
         self._queue: dict[str, _Update] = {}
         """The unsent values. A key keeps its place when its value is replaced, so that no key starves."""
+        self._batch: dict[str, _Update] = {}
+        """The values that are being sent."""
         self._puts = 0
         self._settled = 0
         """The number of initial puts that are committed, or can no longer take effect."""
@@ -88,7 +93,8 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         """The latest temporary error since the last commit."""
         self._error: VaultError | None = None
         """The error that has stopped the feed."""
-        self._is_closed = False
+        self._is_closed = self._has_warned = False
+        _feeds.add(self)
 
     def __repr__(self) -> str:
         counts = ", ".join(f"{getattr(self, name):,} {name}" for name in ("pending", "written", "replaced", "dropped"))
@@ -123,11 +129,11 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
                 raise Lost(_CLOSED)
             earlier = self._queue.get(key)
             update = self._puts, self._now_ns(), data, False
-            self._queue[key] = _replace(earlier, update) if earlier else update
+            update = _replace(earlier, update) if earlier else update
+            self.replaced += key in self._queue  # A signal handler may just have added it.
+            self._queue[key] = update
             self._puts += 1
-            if earlier:
-                self.replaced += 1
-            elif self._idle_sender is not None:
+            if self._idle_sender is not None:
                 self._wake_sender()
 
     def _check(self) -> None:
@@ -144,6 +150,8 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
     def _flush(self, timeout_s: float | None) -> Steps[int]:
         timeout_s = self._calls.timeout_s if timeout_s is None else seconds_of("timeout_s", timeout_s)
         self._check()
+        if self._settled < self._puts:
+            self._executor.check_may_wait("flush()", self._lock, ChainMap(self._queue, self._batch))
         waiter, puts = self._new_waiter(), self._puts
         self._flushes[waiter] = puts
         try:
@@ -176,10 +184,19 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
             if not blocks.is_interrupted(error):
                 yield from self._flush(None)
         finally:
+            self._close(stop_sender)
+
+    def _close(self, stop_sender: Callable[[], object]) -> None:
+        """Discard what has not been sent. This can be interrupted and repeated."""
+        if self._process == forks.process():
             self._stop(Lost(_CLOSED))
-            if pending := self.pending:
-                retry_log.warn("a feed was closed, and has discarded its unconfirmed values (%d)", pending)
+            self._warn_of_loss("a feed was closed")
             stop_sender()
+
+    def _warn_of_loss(self, cause: str) -> None:
+        if self._process == forks.process() and not self._has_warned and (pending := self.pending):
+            retry_log.warn("%s, and has discarded its unconfirmed values (%d)", cause, pending)
+            self._has_warned = True
 
     def _stop(self, error: VaultError) -> None:
         self._error = self._error or error
@@ -194,7 +211,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         try:
             while self._error is None:
                 with self._lock:
-                    batch = self._take_batch()
+                    batch = self._batch = self._take_batch()
                     self._settled = next(iter(batch.values()))[0] if batch else self._puts
                     self._idle_sender = idle = None if batch else self._new_waiter()
                 self._wake_flushes()
@@ -297,6 +314,15 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         if isinstance(error, Untrusted) or (error.retry_after_s is None and not isinstance(error, Unknown)):
             raise error
         self._failure = error
+
+
+_feeds: WeakSet[BaseFeed[Any]] = WeakSet()
+
+
+@atexit.register
+def _warn_at_exit() -> None:
+    for feed in [*_feeds]:
+        feed._warn_of_loss("a feed was still open when the program ended")
 
 
 class Feed(BaseFeed[V]):

@@ -55,8 +55,9 @@ class Lease(blocks.Uncopyable):
     lease=lease)`, are deleted when it ends.
     """
 
-    _run: Callable[[Steps[None]], Any]
-    """Executes steps with the client that holds this lease."""
+    _client: Any
+    _needs_revoking = False
+    """Whether the lease has been granted, and has been neither revoked nor left to expire."""
 
     def __init__(
         self, executor: RequestExecutor, lease_id: str, started_ns: int, ttl_s: float, on_lost: OnLost | None
@@ -93,17 +94,24 @@ class Lease(blocks.Uncopyable):
 
     def release(self, timeout_s: float = math.inf) -> Any:
         """Give up the lease or lock before the end of its `with` block. With AsyncClient, await the result."""
-        return self._run(self._release(timeout_s))
+        return self._client._release(self, self._release(timeout_s))
 
     def keep_alive(self) -> Any:
         """Renew the lease now, which the client also does in the background. Raises Lost if it is no longer held. With
         AsyncClient, await the result.
         """
-        return self._run(self._renew())
+        return self._client._run(self._renew())
 
     def end(self) -> None:
         """Stop renewing the lease, and let it expire."""
-        self._is_ended = True
+        self._is_ended, self._needs_revoking = True, False
+
+    def _grant(self, calls: ClientCalls[Any]) -> Steps[None]:
+        self.ttl_s = seconds_of("ttl_s", self.ttl_s)
+        expires_ns = self._executor.now_ns() + int(self.ttl_s * NS_PER_S)
+        answer = yield from calls.write(GrantLease(max(round(1000 * self.ttl_s), 1)))
+        self.id, self._expires_ns, self._process = str(answer.result), expires_ns, forks.process()
+        self._is_ended, self._needs_revoking = False, True
 
     def _renew(self) -> Steps[None]:
         self.check()
@@ -150,9 +158,20 @@ class Lease(blocks.Uncopyable):
         lease expires.
         """
         if self.is_held:  # false in a forked child: the parent still holds it
+            self._is_ended = True
+            yield from self._revoke(self.id, min(self.left_s, timeout_s))
             self.end()
-            with contextlib.suppress(VaultError):
-                yield from self._executor.read(RevokeLease(self.id), min(self.left_s, timeout_s))
+
+    def _abandon(self, error: BaseException) -> None:
+        """Revoke the lease in the background, if `error` has ended its acquisition or release early."""
+        self._is_ended = True
+        if self._needs_revoking and self._process == forks.process() and not blocks.is_abandoned(error):
+            self._client._background_pool().spawn(self._revoke(self.id, self.ttl_s), f"vaultdb revokes {self}")
+        self.end()
+
+    def _revoke(self, lease_id: str, timeout_s: float) -> Steps[None]:
+        with contextlib.suppress(VaultError):
+            yield from self._executor.read(RevokeLease(lease_id), timeout_s)
 
 
 class Lock(Lease):
@@ -215,22 +234,14 @@ _own_locks: WeakValueDictionary[tuple[str, int, str], Lock] = WeakValueDictionar
 """The locks that the clients of this process have acquired, by key, token and owner."""
 
 
-def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
-    ttl_s = seconds_of("ttl_s", ttl_s)
-    started_ns = calls.executor.now_ns()
-    answer = yield from calls.write(GrantLease(max(round(1000 * ttl_s), 1)))
-    return kind(calls.executor, str(answer.result), started_ns, ttl_s, on_lost)
-
-
 def acquire_lock(
+    lock: Lock,
     calls: ClientCalls[Any],
     name: str,
     owner: str,
-    ttl_s: float,
     wait_s: float | None,
-    on_lost: OnLost | None,
     current: Callable[[], object] = threading.current_thread,
-) -> Steps[Lock]:
+) -> Steps[None]:
     """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit, unless the holder is
     the `current` thread or task of an interactive session; a program may have arranged for another one to release it.
     Raises Taken, or Unavailable if the cluster does not answer in time.
@@ -253,11 +264,13 @@ def acquire_lock(
                 raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
             yield from wait.until_free(answer.revision, reason)
             continue
-        lock = yield from grant_lease(Lock, wait.calls(), ttl_s, on_lost)
+        yield from lock._grant(wait.calls())
         try:
             attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
         except LeaseNotFound as error:
-            reason = f"the lease for {key} expired before the lock was acquired, because ttl_s={ttl_s} is too short"
+            reason = (
+                f"the lease for {key} expired before the lock was acquired, because ttl_s={lock.ttl_s} is too short"
+            )
             if wait.left_s + GRACE_S <= 0:
                 raise Unavailable(reason) from error
             wait.log(reason)
@@ -270,7 +283,7 @@ def acquire_lock(
             lock.key, lock.token, lock._user = key, attempt.revision, current()
             lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
             _own_locks[key, lock.token, owner] = lock
-            return lock
+            return
         yield from lock._release(wait.calls().timeout_s)
 
 

@@ -26,6 +26,7 @@ from vaultdb.client._core.reading.identity import ClusterIdentity
 from vaultdb.client._core.reading.ranges import CHECK_S, ResumingWatcher, read_range
 from vaultdb.client._core.requests import KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
 from vaultdb.client._core.runtime import callbacks, forks, retry_log
+from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.sending.executor import BACKOFF_S_MAX
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.values import Event, Snapshot
@@ -291,6 +292,8 @@ class MirrorState(Generic[V]):
                 "an on_change callback cannot wait for its own mirror, because the mirror is not updated until the"
                 " callback returns"
             )
+        if self.revision < revision:
+            self._executor.check_may_wait("wait()", self.lock)
         self._waiters[wake] = revision
         try:
             self._wake_waiters()
@@ -306,8 +309,9 @@ class MirrorState(Generic[V]):
 
     def _wake_waiters(self) -> None:
         for wake, revision in self._waiters.copy().items():
-            if (revision <= self.revision or self._is_ended) and self._waiters.pop(wake, None) is not None:
+            if revision <= self.revision or self._is_ended:
                 wake()
+                self._waiters.pop(wake, None)
 
     def _notify(self, event: Event[V]) -> Steps[None]:
         if self._on_change is None:
@@ -401,9 +405,9 @@ class Mirror(Mapping[str, V]):
 
         Raises TooStale after `timeout_s`, which defaults to that of the client, and Lost if the mirror is closed first.
         """
-        reached = threading.Event()
+        reached = ThreadEvent()
         with self._followed().waiting(revision, timeout_s, reached.set) as seconds:
-            reached.wait(min(seconds, threading.TIMEOUT_MAX))
+            reached.wait(seconds)
 
     def close(self) -> None:
         """Stop updating the mirror. It can still be read, but the next read logs a warning."""
@@ -417,7 +421,8 @@ class Mirror(Mapping[str, V]):
         self.close()
 
     def __del__(self) -> None:
-        self._stop()
+        if hasattr(self, "_stop"):
+            self._stop()
 
     def __copy__(self) -> Self:
         """Return a view of this mirror, which keeps it from being garbage-collected and cannot stop it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from decimal import Decimal
@@ -14,17 +13,19 @@ from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.requests import UNBOUNDED, Delete, GetMany, SingleWrite, integer_of, key_of, keys_of
 from vaultdb.client._core.runtime import callbacks, forks
 from vaultdb.client._core.runtime.blocks import Uncopyable
+from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.steps import AwaitStep, Steps, WaitStep
 from vaultdb.client._core.transactions import scopes, unfinished
 from vaultdb.client._core.transactions.scopes import Scope
 from vaultdb.client._core.transactions.transact import Advance, Attempt, TransactCall
-from vaultdb.client._core.transactions.turns import Waiter, queues_of
+from vaultdb.client._core.transactions.turns import TurnQueues, Waiter, private_queues, queues_of
 from vaultdb.client.base import V
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import BaseConsumer, number_in
 from vaultdb.client.locks import Lock
 from vaultdb.client.values import ExistingEntry, TapeEntry
 from vaultdb.errors import BadRequest, Contended
+from vaultdb.runtime.interrupts import is_inside_call, raise_if_foreign
 
 W = TypeVar("W")
 _FUNCTION = "the callback passed to transact()"
@@ -279,10 +280,21 @@ def transact(client: Any, function: Callable[..., Any], args: tuple[Any, ...], k
                     raise BadRequest(f"{_FUNCTION} returned a coroutine, which Client cannot await; use AsyncClient")
                 _check_finished(scope, [] if reference() is None else unfinished.in_result(scope, result))
         except Exception as error:  # noqa: BLE001 - It is raised again if the reads were consistent.
+            raise_if_foreign(error)
             return None, error
         return result, None
 
-    return _unwrap(client._execute(_start(client._calls, call, threading.Event)))
+    outer, queues = scopes.innermost.get(), private_queues.get()
+    try:
+        if is_inside_call():  # The transaction is independent of any that it has interrupted.
+            scopes.innermost.set(None)
+            private_queues.set(TurnQueues())
+        return _unwrap(client._execute(_start(client._calls, call, ThreadEvent)))
+    finally:
+        try:
+            scopes.innermost.set(outer)
+        finally:
+            private_queues.set(queues)
 
 
 async def transact_async(
@@ -317,6 +329,8 @@ async def transact_async(
         error = yield AwaitStep(run(attempt, results))
         return results[-1], error
 
+    if scopes.running(client._calls.executor) and is_inside_call():
+        raise BadRequest("a signal handler cannot call transact() while it interrupts one; use loop.add_signal_handler")
     steps = _start(client._calls, call, LoopEvent)
     await until_awaited()
     return _unwrap(await client._execute(steps))
@@ -363,7 +377,10 @@ def _run_nested(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], W
             raise BadRequest("the enclosing transaction function has returned without waiting for this nested one")
         return (yield from call(outer.attempt))
     finally:
-        queues.leave(waiter)
+        try:
+            queues.leave(waiter)
+        finally:
+            queues.leave(waiter)
         outer.unfinished.remove(_NESTED)
 
 

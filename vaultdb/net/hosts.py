@@ -16,6 +16,8 @@ from ipaddress import IPv6Address, ip_address
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from vaultdb.runtime.interrupts import raise_if_foreign
+
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 """A host name or an IPv4 address."""
 
@@ -203,6 +205,7 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
                 on_failure.pop_all()
                 return sock
         except OSError as error:
+            raise_if_foreign(error)
             errors.append(error)
     raise main_error(errors)
 

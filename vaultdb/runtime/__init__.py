@@ -1,6 +1,7 @@
 """The services of the machine that several processes share.
 
 clock.py             the only module that reads a clock
+interrupts.py        recognizes the exceptions and calls of signal handlers
 logs.py              structured logging
 loop_timer.py        times the iterations of a main loop, and logs the slow ones
 contention.py        detects that CPU time is short

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any
 
 import pytest
@@ -479,7 +480,8 @@ def test_a_closed_watch_does_not_reconnect() -> None:
 
     cluster = EndingCluster()
     follower = ResumingWatcher(cluster.executor, WatchRequest(KeyRange(""), 5), 1_000_000)
-    assert cluster.run(follower.changes()) == ()
+    cluster.run(follower.read_into(events := deque()))
+    assert not events
     assert len(cluster.watched) == 1
     with pytest.raises(Unavailable, match="closed"):
         cluster.run(follower.open())

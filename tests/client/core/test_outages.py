@@ -35,8 +35,9 @@ class FreezingCluster(Cluster):
 def frozen_consumer(stored_entries: int) -> tuple[Cluster, BaseConsumer[bytes]]:
     cluster = FreezingCluster(TxnReply(True, [stored_entries]))
     client = SimpleNamespace(_calls=ClientCalls(cluster.executor, BYTES, timeout_s=30), _current=lambda: None)
+    client._new_lease = lambda *_: Lock(cluster.executor, "lease", 0, 3_600, None)
     consumer: BaseConsumer[bytes] = BaseConsumer(client, "t/", "risk", 3_600, None, "ann")
-    consumer._lock, consumer._stored_revision = Lock(cluster.executor, "lease", 0, 3_600, None), 1
+    consumer._stored_revision = 1
     consumer._move_to(0)
     return cluster, consumer
 
@@ -44,7 +45,7 @@ def frozen_consumer(stored_entries: int) -> tuple[Cluster, BaseConsumer[bytes]]:
 def test_polls_return_on_time_until_the_outage_exceeds_the_timeout(caplog: pytest.LogCaptureFixture) -> None:
     cluster, consumer = frozen_consumer(0)
     for count in range(1, 8):
-        assert cluster.run(consumer._poll(1, 4)) == []
+        assert cluster.run(consumer._poll(1, 4)) is None
         assert cluster.now_ns / NS_PER_S == pytest.approx(4 * count, abs=1)
     assert "the node is frozen" in caplog.text
     with pytest.raises(Unavailable):

@@ -162,7 +162,7 @@ def test_forked_workers_choose_for_themselves(monkeypatch: pytest.MonkeyPatch) -
     chosen = set()
     for _ in range(20):
         network = Network()
-        monkeypatch.setattr(forks, "generation", forks.generation + 1)
+        monkeypatch.setattr(forks, "_offset", forks._offset + 1)
         network.readers()
         chosen |= network.readers()
     assert len(chosen) > 1

@@ -10,19 +10,19 @@ import pytest
 from vaultdb import limits
 from vaultdb.client._core.requests import WriteId
 from vaultdb.client._core.runtime import forks
-from vaultdb.client._core.sending.sessions import SessionPool
+from vaultdb.client._core.sending.sessions import Claim, SessionPool
 
 
 def opened(names: SessionPool, session: str) -> WriteId:
-    key = names.claim()
+    key = names.claim(Claim())
     assert isinstance(key, str)
-    name = names.opened(key, session)
+    name = names.opened(key, session, Claim())
     assert isinstance(name, WriteId)
     return name
 
 
 def claimed(names: SessionPool, count: int = 1) -> WriteId:
-    name = names.claim(count)
+    name = names.claim(Claim(count))
     assert isinstance(name, WriteId)
     return name
 
@@ -31,11 +31,11 @@ def test_the_lowest_number_is_that_of_the_oldest_open_write() -> None:
     names = SessionPool("me")
     first = opened(names, "s")
     second, third = claimed(names), claimed(names, 10)
-    names.release(second)
+    names.release(Claim(id=second))
     assert claimed(names) == WriteId("s", 13, 1)
-    names.release(first)
+    names.release(Claim(id=first))
     assert claimed(names) == WriteId("s", 14, 3)
-    names.release(third)
+    names.release(Claim(id=third))
     assert claimed(names) == WriteId("s", 15, 13)
 
 
@@ -46,17 +46,21 @@ def test_a_slow_write_does_not_block_others() -> None:
     for _ in range(limits.SESSION_WINDOW - 1):
         name = claimed(names)
         assert name.sequence - name.lowest < limits.SESSION_WINDOW
-        names.release(name)
+        names.release(Claim(id=name))
     assert opened(names, "t") == WriteId("t", 1, 1)
-    names.release(slow)
+    names.release(Claim(id=slow))
     assert claimed(names).session == "s"
 
 
 def test_concurrent_callers_open_one_session() -> None:
     names = SessionPool("me")
-    keys = [names.claim() for _ in range(3)]
+    keys = [names.claim(Claim()) for _ in range(3)]
     assert len(set(keys)) == 1
-    assert [names.opened(str(key), "s") for key in keys] == [WriteId("s", 1, 1), WriteId("s", 2, 1), WriteId("s", 3, 1)]
+    assert [names.opened(str(key), "s", Claim()) for key in keys] == [
+        WriteId("s", 1, 1),
+        WriteId("s", 2, 1),
+        WriteId("s", 3, 1),
+    ]
 
 
 def test_a_session_that_the_server_forgot_is_not_used_again() -> None:
@@ -75,8 +79,8 @@ def test_a_signal_handler_that_writes_gets_numbers_of_its_own(monkeypatch: pytes
 
     def interrupted() -> None:
         monkeypatch.setattr(names, "_apply_releases", apply_releases)
-        key = names.claim()
-        results.extend([key, names.opened(str(key), "own")])
+        key = names.claim(Claim())
+        results.extend([key, names.opened(str(key), "own", Claim())])
 
     monkeypatch.setattr(names, "_apply_releases", interrupted)
     assert claimed(names) == WriteId("s", 2, 1)
@@ -89,11 +93,11 @@ def test_threads_never_get_the_same_number() -> None:
 
     def claim() -> None:
         for _ in range(2_000):
-            name = names.claim()
+            name = names.claim(Claim())
             while isinstance(name, str):  # If another thread stalls, the window fills up and a new session is needed.
-                name = names.opened(name, f"session of {name}")
+                name = names.opened(name, f"session of {name}", Claim())
             found.append(name)
-            names.release(name)
+            names.release(Claim(id=name))
 
     threads = [threading.Thread(target=claim) for _ in range(4)]
     for thread in threads:
@@ -104,9 +108,9 @@ def test_threads_never_get_the_same_number() -> None:
 
 
 def test_a_fork_is_noticed() -> None:
-    before = forks.generation
+    before = forks.process()
     child = os.fork()
     if child == 0:
-        os._exit(forks.generation - before)
+        os._exit(forks.process() != before)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
-    assert forks.generation == before
+    assert forks.process() == before

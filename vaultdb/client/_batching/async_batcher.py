@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from functools import lru_cache, partial
@@ -20,7 +20,7 @@ from vaultdb.client._batching.batch_queue import (
 )
 from vaultdb.client._batching.task_order import TaskOrder
 from vaultdb.client._core.requests import Request, SingleRequest
-from vaultdb.client._core.runtime.event_loops import LoopLocal, fail
+from vaultdb.client._core.runtime.event_loops import LoopLocal, fail, wait_for
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.sending.order import Ticket, WriteOrder, waited_too_long, written_keys
 from vaultdb.client._core.steps import Steps, WaitStep, run_async
@@ -42,9 +42,7 @@ class _TaskTicket(Ticket):
 
     async def wait(self, timeout_s: float) -> None:
         self._wakeup.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._wakeup.wait()
+        await wait_for(self._wakeup, timeout_s)
 
 
 class AsyncWriteOrder(WriteOrder):
@@ -81,6 +79,14 @@ class _AsyncCall(Ticket):
         if self.queue.order.is_next(self):
             on_wake, self.on_wake = self.on_wake, None
             on_wake(self.queue, self)
+
+    def leave(self, queue: _AsyncQueue, timer: asyncio.TimerHandle | None) -> None:
+        """Give up the call's place, unless a batch has taken it. It is then never sent."""
+        self.future.cancel()
+        if timer is not None:
+            timer.cancel()
+        if not self.is_batched:
+            queue.order.finish([self])
 
     def time_out(self) -> None:
         if not self.is_batched:
@@ -149,16 +155,17 @@ class AsyncBatcher:
                 self._enqueue(queue, call)
             return await call.future
         finally:
-            if timer is not None:
-                timer.cancel()
-            if not call.is_batched:
-                queue.order.finish([call])
+            try:
+                call.leave(queue, timer)
+            except BaseException:
+                call.leave(queue, timer)
+                raise
 
     def _enqueue(self, queue: _AsyncQueue, call: _AsyncCall) -> None:
         queue.waiting.append(call)
         if queue.may_send(queue.in_flight) and not queue.is_flush_scheduled:
-            queue.is_flush_scheduled = True  # more calls may arrive in this iteration of the loop
             asyncio.get_running_loop().call_soon(self._flush, queue)
+            queue.is_flush_scheduled = True  # more calls may arrive in this iteration of the loop
         if queue.timer is None:
             self._start_timer(queue)
 
@@ -179,14 +186,20 @@ class AsyncBatcher:
             self._start_batch(queue)
 
     def _start_batch(self, queue: _AsyncQueue) -> None:
-        calls, steps = queue.next_batch()
-        if calls:
-            queue.in_flight += 1
-            queue.started += 1
-            queue.recent_batch_size = max(len(calls), queue.recent_batch_size // 2)
-            task = asyncio.create_task(self._execute_batch(queue, calls, steps))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+        calls: list[_AsyncCall] = []
+        try:
+            with queue.order.lock:
+                queue.take(calls)
+            if calls:
+                queue.started += 1
+                queue.recent_batch_size = max(len(calls), queue.recent_batch_size // 2)
+                task = asyncio.create_task(self._execute_batch(queue, calls))
+                queue.in_flight += 1
+                task.add_done_callback(partial(self._on_batch_done, queue, calls))
+                self._tasks.add(task)
+        except BaseException:
+            _give_up(queue, calls)
+            raise
 
     def _start_timer(self, queue: _AsyncQueue) -> None:
         loop = asyncio.get_running_loop()
@@ -200,11 +213,9 @@ class AsyncBatcher:
                 self._start_batch(queue)
             self._start_timer(queue)
 
-    async def _execute_batch(
-        self, queue: _AsyncQueue, calls: Sequence[_AsyncCall], steps: Steps[Sequence[Any]]
-    ) -> None:
+    async def _execute_batch(self, queue: _AsyncQueue, calls: list[_AsyncCall]) -> None:
         try:
-            results = await run_async(steps, self._transport)
+            results = await run_async(queue.steps_of(calls), self._transport) if calls else ()
             for call, result in zip(calls, results, strict=True):
                 if isinstance(result, VaultError):
                     fail(call.future, result)
@@ -213,15 +224,25 @@ class AsyncBatcher:
         except VaultError as error:
             for call in calls:
                 fail(call.future, copy(error))
-        except BaseException:
-            for call in calls:
-                fail(
-                    call.future,
-                    Undecided("the outcome of this call is unknown, because the event loop stopped before it finished"),
-                )
-            raise
-        finally:
-            if queue.has_writes:
-                queue.order.finish(calls)
+        if queue.has_writes:
+            queue.order.finish(calls)
+        queue.in_flight -= 1
+        calls.clear()
+        self._flush(queue)
+
+    def _on_batch_done(self, queue: _AsyncQueue, calls: list[_AsyncCall], task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if calls:  # The task was interrupted or cancelled, perhaps before it started.
             queue.in_flight -= 1
+            _give_up(queue, calls)
             self._flush(queue)
+
+
+def _give_up(queue: _AsyncQueue, calls: list[_AsyncCall]) -> None:
+    for call in calls:
+        fail(
+            call.future,
+            Undecided("the outcome of this call is unknown, because the event loop stopped before it finished"),
+        )
+    queue.order.finish(calls)
+    calls.clear()

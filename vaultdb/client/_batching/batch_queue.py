@@ -99,20 +99,15 @@ class BatchQueue(Generic[C]):
             bool(self.waiting) and _is_refused(self._executor, self.waiting[0].request)
         )
 
-    def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
-        """Dequeue the next batch. Returns its calls, and a generator of the I/O operations that execute them. The
-        generator returns a result or an error for each call. After it has ended, pass the calls to `order.finish`.
-        """
-        with self.order.lock:
-            calls = self._take()
+    def steps_of(self, calls: Sequence[C]) -> Steps[Sequence[Any]]:
+        """Execute a batch, and return a result or an error for each call. Then pass the calls to `order.finish`."""
         requests, timeout_s = [call.request for call in calls], self.timeout_s
         if all(call.deadline_ns is not None for call in calls):
             timeout_s = max((self.order.time_left_s(call, timeout_s) for call in calls), default=0)
-        return calls, execute_batch(self._executor, requests, timeout_s, joint_puts=self._joint_puts)
+        return (yield from execute_batch(self._executor, requests, timeout_s, joint_puts=self._joint_puts))
 
-    def _take(self) -> list[C]:
-        """Take as many of the waiting calls as fit into one request."""
-        calls: list[C] = []
+    def take(self, calls: list[C]) -> None:
+        """Move as many of the waiting calls as fit into one request to `calls`. The caller must hold `order.lock`."""
         room_calls, room_bytes, room_txns = _BATCH_CALLS_MAX, _BYTES_MAX, self._executor.txn_support.per_batch
         for call in self._candidates(calls):
             if not call.is_abandoned:
@@ -125,7 +120,6 @@ class BatchQueue(Generic[C]):
                     break
                 if type(request) in TRANSACTIONS and (room_txns := room_txns - 1) <= 0:
                     break
-        return calls
 
     def _candidates(self, taken: Sequence[C]) -> Iterator[C]:
         """Yield the calls that may join the next batch: first the queued calls, which are removed from the queue, and
@@ -135,7 +129,9 @@ class BatchQueue(Generic[C]):
         writes are therefore yielded only if they outnumber the calls in `taken`.
         """
         while self.waiting and not (taken and _is_refused(self._executor, self.waiting[0].request)):
-            yield self.waiting.popleft()
+            call = self.waiting[0]
+            del self.waiting[0]  # An interrupt could lose the result of `popleft`.
+            yield call
         if self.has_writes:
             later = self.order.followers(taken, self._may_join)
             if not self._joint_puts:

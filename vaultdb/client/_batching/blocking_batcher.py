@@ -7,6 +7,7 @@ bypasses the queue, because the interrupted thread cannot serve it.
 
 from __future__ import annotations
 
+import inspect
 import threading
 import weakref
 from collections.abc import Sequence
@@ -26,8 +27,8 @@ from vaultdb.client._batching.batch_queue import (
 from vaultdb.client._core.requests import SingleRequest
 from vaultdb.client._core.runtime import forks
 from vaultdb.client._core.sending.executor import RequestExecutor
-from vaultdb.client._core.sending.order import ThreadTicket, WriteOrder
-from vaultdb.client._core.steps import Steps, Transport, resume, run
+from vaultdb.client._core.sending.order import ThreadTicket
+from vaultdb.client._core.steps import Transport, resume, run
 from vaultdb.errors import Undecided, Unknown, VaultError
 from vaultdb.runtime import clock
 
@@ -48,23 +49,29 @@ class _BlockingCall(ThreadTicket):
 class _RunningBatch:
     """A batch of calls, and the generator of I/O operations that executes it."""
 
-    def __init__(self, calls: Sequence[_BlockingCall], steps: Steps[Sequence[Any]]) -> None:
-        self.calls = calls
-        self.steps = steps
-        self._is_started = False
+    def __init__(self, queue: _BlockingQueue) -> None:
+        self.calls: list[_BlockingCall] = []
+        self.steps = queue.steps_of(self.calls)
+        self._results: Sequence[Any] | None = None
 
-    def execute(self, transport: Transport, order: WriteOrder) -> None:
+    def execute(self, transport: Transport, queue: _BlockingQueue) -> None:
         """Execute the batch, and give each call its result or error. After an interrupt, another thread can call this
         again to resume.
         """
-        interruption = Unknown("the calling thread was interrupted") if self._is_started else None
-        self._is_started = True
-        try:
-            results = resume(self.steps, transport, interruption)
-        except VaultError as error:
-            results = [_undecided(error) for _ in self.calls]
-        order.finish(self.calls)
-        for call, one in zip(self.calls, results, strict=True):
+        if self._results is None:
+            if not queue.has_writes:  # Reads can start over.
+                self.steps = queue.steps_of(self.calls)
+            is_new = inspect.getgeneratorstate(self.steps) == inspect.GEN_CREATED
+            try:
+                self._results = resume(
+                    self.steps,
+                    transport,
+                    None if is_new else Unknown("the thread that was sending this call was interrupted"),
+                )
+            except VaultError as error:
+                self._results = [_undecided(error) for _ in self.calls]
+        queue.order.finish(self.calls)
+        for call, one in zip(self.calls, self._results, strict=True):
             call.result = one
             call.wake()
 
@@ -110,37 +117,36 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             if not self.may_send(len(self.in_flight)) and not is_late:
                 return None
             if self._interrupted:
-                batch = self._interrupted.pop()
+                batch = self.in_flight[thread] = self._interrupted[-1]
+                del self._interrupted[-1]
             elif call in self.waiting:
-                batch = _RunningBatch(*self.next_batch())
+                batch = self.in_flight[thread] = _RunningBatch(self)
+                with self.order.lock:
+                    self.take(batch.calls)
             else:  # another thread has sent it
                 return None
-            self.in_flight[thread] = batch
             return batch
 
     def finish(self, thread: int, own: _BlockingCall) -> None:
         """Record that this thread has left its call `own`, and wake a waiting thread to send the next batch.
-        If this thread's batch was interrupted, it is kept for another thread to resume.
+        An interrupted batch is kept for as long as another thread waits for it. This can be interrupted and repeated.
         """
         with self._lock:
-            batch = self.in_flight.pop(thread, None)
-            if batch is not None:
-                if any(call.result is None and not call.is_abandoned for call in batch.calls):
-                    self._interrupted.append(batch)
-                else:
+            if (batch := self.in_flight.get(thread)) is not None:
+                self._interrupted += [batch]
+            self.in_flight.pop(thread, None)
+            for batch in self._interrupted[:]:
+                if all(call.result is not None or call.is_abandoned for call in batch.calls):
                     batch.steps.close()
                     self.order.finish(batch.calls)
-            if self.has_writes and not own.is_finished and not (own.is_batched and self._is_running(own)):
+                    self._interrupted.remove(batch)
+            if self.has_writes and not own.is_batched:
                 self.order.finish([own])
             if self.waiting or self._interrupted:  # rare: most calls are not batched
                 for call in chain(*(batch.calls for batch in self._interrupted), self.waiting):
-                    if not call.is_abandoned:
+                    if not call.is_abandoned and call.result is None:
                         call.wake()
                         return
-
-    def _is_running(self, call: _BlockingCall) -> bool:
-        """Return whether the batch of a call is still to be completed. An interrupt may have lost the batch."""
-        return any(call in batch.calls for batch in (*self.in_flight.values(), *self._interrupted) if batch is not None)
 
 
 class _BatcherState:
@@ -176,7 +182,7 @@ class BlockingBatcher:
             return run(execute_unqueued(self._executor, request, timeout_s), self._transport)
         queue, call = state.queues(kind, timeout_s), _BlockingCall(request)
         try:
-            order.calling_threads.add(thread)
+            order.calling_threads[thread] = call
             if queue.has_writes and not queue.add_write(call):
                 run(order.wait(call), self._transport)
             if call.is_batched or queue.enqueue(call, thread):
@@ -190,8 +196,11 @@ class BlockingBatcher:
                         queue = call.queue
                 if thread in queue.in_flight or call.result is None:
                     queue.finish(thread, call)
+            except BaseException:
+                (call.queue or queue).finish(thread, call)
+                raise
             finally:
-                order.calling_threads.discard(thread)
+                order.calling_threads.pop(thread, None)
 
     def _wait(self, queue: _BlockingQueue, call: _BlockingCall, thread: int) -> Any:
         deadline_ns = clock.deadline_after_ms(1000 * (2 * queue.timeout_s + _GRACE_S))
@@ -202,7 +211,7 @@ class BlockingBatcher:
                     "the outcome of this call is unknown, because the thread that was sending it was interrupted"
                 )
             if batch := queue.claim_batch(call, thread, is_late=is_late):
-                batch.execute(self._transport, queue.order)
+                batch.execute(self._transport, queue)
             else:
                 is_late = not call.wakeup.acquire(timeout=queue.delay_s_max)
         if isinstance(call.result, VaultError):

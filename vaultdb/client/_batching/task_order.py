@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from vaultdb.client._core.sending.order import RANGES
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 if TYPE_CHECKING:
     import asyncio
@@ -142,6 +143,7 @@ def starts_when_called(method: F) -> F:
         try:
             coroutine.send(None)
         except Exception as error:  # noqa: BLE001 - it is raised when the call is awaited
+            raise_if_foreign(error)
             return finish(error, caller, caller.period)
         return finish(coroutine, caller, caller.period)
 

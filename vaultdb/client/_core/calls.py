@@ -46,7 +46,6 @@ from vaultdb.client._core.requests import (
     seconds_of,
     value_of,
 )
-from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.client._core.sending.amounts import WholeAmount
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
@@ -54,6 +53,7 @@ from vaultdb.client.codecs import BUILT_IN, BYTES, DECIMAL, Codec, codec_of, rea
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
 from vaultdb.errors import BadRequest, Incomplete, NotANumber, Unreadable, VaultError
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 V = TypeVar("V")
 _NONE_TYPE = type(None)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
-from vaultdb.client._core.runtime.interrupts import raise_if_foreign
 from vaultdb.client.codecs import Codec
 from vaultdb.client.values import Event
 from vaultdb.errors import Unreadable
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 V = TypeVar("V")
 T = TypeVar("T")

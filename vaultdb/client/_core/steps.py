@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
 from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.errors import VaultError
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 
 class EventStream(Protocol):
@@ -113,6 +114,7 @@ class AwaitStep(NamedTuple):
         try:
             await self.coroutine
         except (Exception, asyncio.CancelledError) as error:
+            raise_if_foreign(error)
             task = asyncio.current_task()
             if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
                 raise
@@ -147,6 +149,7 @@ def resume(steps: Steps[T], transport: Transport, interruption: VaultError | Non
             try:
                 received = step.execute(transport)
             except VaultError as error:
+                raise_if_foreign(error)
                 step = steps.throw(error)
             else:
                 step = steps.send(received)
@@ -163,6 +166,7 @@ async def run_async(steps: Steps[T], transport: Any) -> T:
             try:
                 received = await step.execute(transport)
             except VaultError as error:
+                raise_if_foreign(error)
                 step = steps.throw(error)
             else:
                 step = steps.send(received)

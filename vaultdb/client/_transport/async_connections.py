@@ -21,6 +21,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.runtime import forks
 from vaultdb.client._core.runtime.event_loops import LoopLocal, fail, start
 from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
@@ -33,6 +34,7 @@ from vaultdb.net import hosts
 from vaultdb.net.tls import Trust, not_reached
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 NATIVE_CONNECTIONS_MAX = 4
 """The maximum number of connections to one node's Redis protocol port. The limit applies separately to writes, stale
@@ -105,6 +107,7 @@ class AsyncConnection(asyncio.Protocol):
             except (ssl.SSLError, ConnectionResetError):  # The address has accepted the connection.
                 raise
             except OSError as error:
+                raise_if_foreign(error)
                 errors.append(error)
         raise hosts.main_error(errors)
 
@@ -146,8 +149,12 @@ class AsyncConnection(asyncio.Protocol):
         assert self._transport is not None
         loop = asyncio.get_running_loop()
         reply = loop.create_future()
-        self._calls.append(reply)
-        self._transport.write(data)
+        try:
+            self._calls.append(reply)
+            self._transport.write(data)
+        except BaseException:  # Later calls could get the replies to other requests.
+            self.close()
+            raise
         timer = loop.call_at(deadline, self._on_timeout, reply)
         try:
             return await reply
@@ -196,6 +203,9 @@ class AsyncConnection(asyncio.Protocol):
         except (Unknown, IndexError) as error:
             self._fail_all(f"{self._port.node.name} sent an unexpected response: {error}", error)
             self.close()
+        except BaseException:  # An interrupt may have lost a reply.
+            self.close()
+            raise
         else:
             if self._is_draining:
                 self._close_if_drained()
@@ -228,37 +238,44 @@ def _unknown(message: str, cause: BaseException | None) -> Unknown:
 class AsyncWatchStream:
     """The event stream of a watch on one node."""
 
+    _process = 0
+
     def __init__(self, connection: AsyncConnection) -> None:
         self._connection = connection
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._process = asyncio.get_running_loop(), forks.process()
 
     @property
     def received_bytes(self) -> int:
         return self._connection.streamed_bytes
 
     async def receive(self, timeout_s: float) -> Sequence[RawEvent]:
+        if self._loop is not asyncio.get_running_loop():
+            raise Unavailable("the watch's connection belongs to another event loop")
         connection = self._connection
         try:
             async with asyncio.timeout(timeout_s):
-                while not (events := connection.wire.events()):
+                while not (events := self._events()):
                     await connection.wait_for_data()
                 return events
-        except TimeoutError:
+        except TimeoutError as error:
+            raise_if_foreign(error)
             return ()
         except Unknown as error:
             raise Unavailable(str(error)) from error
 
+    def _events(self) -> Sequence[RawEvent]:
+        try:
+            return self._connection.wire.events()
+        except BaseException:  # An interrupt may have lost data, so the watch has to reconnect.
+            self._connection.close()
+            raise
+
     def abort(self) -> None:
-        self._connection.close()
-
-    close = abort
-
-    def __del__(self) -> None:
-        """Close the connection if the program stopped iterating without closing the watch. This may run in any
-        thread.
-        """
-        if not self._loop.is_closed():
+        """Close the connection, from any thread. This also happens if the program drops an open watch."""
+        if self._process == forks.process() and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._connection.close)
+
+    close = __del__ = abort
 
 
 def pool_of(request: Request) -> str:

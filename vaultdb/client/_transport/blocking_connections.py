@@ -9,23 +9,25 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WatchRequest, WriteId
 from vaultdb.client._core.runtime import forks
+from vaultdb.client._core.runtime.threads import start_thread
 from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
-from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
+from vaultdb.errors import Compacted, Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import hosts
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 if TYPE_CHECKING:
     from vaultdb.net.tls import Trust  # imported only if TLS is used
@@ -105,6 +107,7 @@ class BlockingConnection:
                 self._set_timeout(timeout_s)
             data = self.sock.recv(RECEIVE_BYTES)
         except TimeoutError as error:
+            raise_if_foreign(error)
             raise ReadTimeout(f"{self._name} did not respond in time") from error
         except OSError as error:
             raise Unknown(f"lost the connection to {self._name}: {error.strerror or error}") from error
@@ -116,9 +119,11 @@ class BlockingConnection:
     def receive_arrived(self) -> None:
         """Receive the data that has already arrived. Over TLS, `receive` gets only one record, often a single event."""
         limit = self.received_bytes + RECEIVE_BYTES
-        with contextlib.suppress(Unknown):  # The next `receive` reports a lost connection.
+        try:
             while self.received_bytes < limit and self._is_readable():
                 self.receive(0)
+        except Unknown as error:  # The next `receive` reports a lost connection.
+            raise_if_foreign(error)
 
     def _set_timeout(self, timeout_s: float) -> None:
         """Set the socket's timeout, and remember it so that calls with the same timeout can skip the system call."""
@@ -144,8 +149,10 @@ class BlockingConnection:
         # SSLSocket.shutdown would also discard the TLS state, so use the plain socket class. That of eventlet has no
         # such method, and wraps a plain socket in `fd` instead.
         kind = socket.socket if hasattr(socket.socket, "shutdown") else socket.SocketType
-        with contextlib.suppress(OSError):
+        try:
             kind.shutdown(getattr(self.sock, "fd", self.sock), socket.SHUT_RDWR)
+        except OSError as error:
+            raise_if_foreign(error)
 
 
 def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socket.socket:
@@ -228,17 +235,18 @@ class BlockingConnectionPool:
         opened already.
         """
         if port not in self._connecting and not port.is_backing_off(clock.boot_ns):
-            self._connecting.add(port)
-            title = f"vaultdb connects to {port.node}"
-            thread = threading.Thread(target=self._add_connection, args=(port,), name=title, daemon=True)
+            is_started = False
             try:
-                thread.start()
-            except RuntimeError:  # no more threads are available, or the program is ending
-                port.failed(clock.boot_ns())
-                self._connecting.discard(port)
+                self._connecting.add(port)
+                is_started = start_thread(
+                    partial(self._add_connection, port, self._close_count), f"vaultdb connects to {port.node}"
+                )
+            finally:
+                if not is_started:
+                    self._connecting.discard(port)
+                    port.failed(clock.boot_ns())
 
-    def _add_connection(self, port: NodePort) -> None:
-        close_count = self._close_count
+    def _add_connection(self, port: NodePort, close_count: int) -> None:
         try:
             connection = self._connect(port, CONNECT_TIMEOUT_S)
         except VaultError:
@@ -252,13 +260,12 @@ class BlockingConnectionPool:
         finally:
             self._connecting.discard(port)
 
-    def spawn(self, steps: Steps[None]) -> None:
+    def spawn(self, steps: Steps[None], name: str = "vaultdb measures the nodes") -> None:
         def execute() -> None:
             with contextlib.closing(BlockingConnectionPool(self._trust, self._login)) as pool:
                 run(steps, pool)
 
-        with contextlib.suppress(RuntimeError):  # no more threads are available, or the program is ending
-            threading.Thread(target=execute, name="vaultdb measures the nodes", daemon=True).start()
+        start_thread(execute, name)
 
     def sleep(self, seconds: float) -> None:
         clock.sleep_ms(1000 * seconds)
@@ -277,8 +284,12 @@ class BlockingConnectionPool:
                     stream.receive_arrived()
         except ReadTimeout:
             return ()
-        except Unknown as error:
-            raise Unavailable(str(error)) from error
+        except BaseException as error:
+            if not isinstance(error, Compacted):  # An interrupt may have lost data, so the watch has to reconnect.
+                stream.close()
+            if isinstance(error, Unknown):
+                raise Unavailable(str(error)) from error
+            raise
         return events
 
     # Idle connections.

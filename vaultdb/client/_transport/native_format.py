@@ -53,10 +53,12 @@ from vaultdb.client._core.requests import (
 )
 from vaultdb.client._transport.error_decoder import compacted_error, decode_error, strip_batch_position
 from vaultdb.errors import Unavailable, Unknown, VaultError
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 WATCH_NAME = "w"
 """The name under which a watch is registered. One name suffices, because a connection has only one watch."""
-Words = tuple[Any, ...]
+Words = tuple[str | bytes, ...]
+"""A command. It has no numbers, because hiredis crashes if a signal handler raises while it formats one."""
 
 
 class NotNative(Unavailable):
@@ -70,7 +72,10 @@ class NotNative(Unavailable):
 
 def encode_request(request: Request, write_id: WriteId | None) -> bytes:
     words = _ENCODERS[type(request)](request)
-    return pack_command(words if write_id is None else ("VAULT.ONCE", *write_id, *words))
+    if write_id is not None:
+        session, sequence, lowest = write_id
+        words = "VAULT.ONCE", session, str(sequence), str(lowest), *words
+    return pack_command(words)
 
 
 def pack_command(words: Words) -> bytes:
@@ -118,21 +123,19 @@ def _operation(one: Operation) -> Words:
     if type(one) is Delete:
         return "DELETE", one.key, *_options(IF=one.if_revision)
     if type(one) is Append:
-        return (
-            ("APPEND", one.key, one.value) if one.ttl_ms is None else ("APPEND", one.key, one.value, "TTL", one.ttl_ms)
-        )
+        return "APPEND", one.key, one.value, *(() if one.ttl_ms is None else ("TTL", str(one.ttl_ms)))
     if type(one) is PutString:
         return "PUTSTRING", one.key, one.value
     return "LAST" if type(one) is Last else "GET", one.key
 
 
-def _options(**options: Any) -> Iterator[Any]:
-    return chain.from_iterable((name.upper(), value) for name, value in options.items() if value is not None)
+def _options(**options: Any) -> Iterator[str]:
+    return chain.from_iterable((name.upper(), str(value)) for name, value in options.items() if value is not None)
 
 
 def _single_command(one: Operation) -> Words:
     word, *rest = _operation(one)
-    return ("VAULT.BATCH", word, *rest) if _goes_as_batch(one) else (f"VAULT.{word}", *rest)
+    return ("VAULT.BATCH", word, *rest) if _goes_as_batch(one) else (f"VAULT.{word!s}", *rest)
 
 
 def _goes_as_batch(request: Request | Operation) -> bool:
@@ -149,7 +152,7 @@ def _compare(one: Comparison) -> Words:
         return "UNCHANGED", *_options(**one.operand.bounds(), count=one.operand.keys, since=one.operand.revision)
     if one.what == "exists":
         return "EXISTS" if one.operand else "MISSING", one.key
-    operand = int(one.operand) if one.what == "revision" else one.operand
+    operand = str(int(one.operand)) if one.what == "revision" else one.operand
     return one.what.upper(), one.key, one.relation, operand
 
 
@@ -169,7 +172,7 @@ def _batch_item(one: Operation | Txn | PutMany) -> Words:
     if not isinstance(one, TRANSACTIONS):
         return _operation(one)
     _, *arguments = _ENCODERS[type(one)](one)
-    return "TXN", len(arguments), *arguments
+    return "TXN", str(len(arguments)), *arguments
 
 
 def _get_many(request: GetMany) -> Words:
@@ -187,17 +190,17 @@ _ENCODERS: dict[type, Callable[[Any], Words]] = {
     Append: _single_command,
     DeleteRange: lambda request: (
         *("VAULT.DELETERANGE", *(_range(request.range) or ("PREFIX", ""))),
-        *("LIMIT", request.limit),
+        *("LIMIT", str(request.limit)),
     ),
     Txn: _txn,
     PutMany: _put_many,
     Batch: lambda request: ("VAULT.BATCH", *chain.from_iterable(map(_batch_item, request.operations))),
-    GrantLease: lambda request: ("VAULT.LEASE", "GRANT", request.ttl_ms),
+    GrantLease: lambda request: ("VAULT.LEASE", "GRANT", str(request.ttl_ms)),
     KeepLease: lambda request: ("VAULT.LEASE", "KEEP", request.lease),
     RevokeLease: lambda request: ("VAULT.LEASE", "REVOKE", request.lease),
     KeepSession: lambda request: ("VAULT.SESSION", "KEEP", request.session),
     CloseSession: lambda request: ("VAULT.SESSION", "CLOSE", request.session),
-    OpenSession: lambda request: ("VAULT.IDEMPOTENT", request.key, "VAULT.SESSION", "OPEN", request.ttl_ms),
+    OpenSession: lambda request: ("VAULT.IDEMPOTENT", request.key, "VAULT.SESSION", "OPEN", str(request.ttl_ms)),
 }
 
 
@@ -304,7 +307,8 @@ def parse_error_reply(text: str) -> VaultError:
         return NotNative(f"the node's Redis port rejected the client's request: {message}")
     try:
         return decode_error(detail or word, document := json.loads(rest), document.get("retry_after_s"))
-    except (LookupError, ValueError, AttributeError):
+    except (LookupError, ValueError, AttributeError) as error:
+        raise_if_foreign(error)
         return Unknown(f"could not parse an error from the node: {text[:200]!r}")
 
 

@@ -70,6 +70,8 @@ class HttpWire:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
+            if isinstance(error, httptools.HttpParserCallbackError) and error.__context__ is not None:
+                raise error.__context__ from None  # The callbacks fail only if they are interrupted.
             raise Unknown(
                 f"the server at {self._host} did not respond with HTTP; check that this is a node's HTTP port"
             ) from error
@@ -195,7 +197,7 @@ class NativeWire:
         self._greeted = 0
         """The number of handshake commands (HELLO and VAULT.CLUSTER) that have been answered."""
         credentials = ("AUTH", "default", login.token) if login.token else ()
-        commands = (("HELLO", 3, *credentials, "SETNAME", client_name()), ("VAULT.CLUSTER",))
+        commands = (("HELLO", "3", *credentials, "SETNAME", client_name()), ("VAULT.CLUSTER",))
         self.greeting = b"".join(map(native_format.pack_command, commands))
 
     encoded = staticmethod(native_format.encode_request)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
@@ -55,7 +56,7 @@ class Paginator:
         self._executor = executor
         self.remaining = first.limit
         """The number of keys until the scan reaches its limit, or None if it has no limit."""
-        self._page = first._replace(limit=self._limit())
+        self._page = first._replace(limit=_page_limit(first.limit))
         self.timeout_s = timeout_s
         self._node: NodeEndpoint | None = None
         self.keys_only = first.keys_only
@@ -102,18 +103,14 @@ class Paginator:
             answer = yield from self._fetch(self._page)  # An earlier release refuses `is_final`.
         rows = answer.result
         assert isinstance(rows, PageRows)
-        if self.remaining is not None:
-            self.remaining -= len(rows.rows)
-        self._page = self._page._replace(cursor=rows.cursor, limit=self._limit())
-        self.is_exhausted = not rows.cursor or self.remaining == 0
+        remaining = None if self.remaining is None else self.remaining - len(rows.rows)
+        self._page = self._page._replace(cursor=rows.cursor, limit=_page_limit(remaining))
+        self.remaining, self.is_exhausted = remaining, not rows.cursor or remaining == 0
         return rows
-
-    def _limit(self) -> int | None:
-        return None if self.remaining is None else min(self.remaining, _PAGE_KEYS_MAX)
 
     def _fetch(self, page: ScanPage) -> Steps[NodeReply]:
         budget = RetryBudget(self._executor, self.timeout_s)
-        if self._node is not None and not page.at:
+        if self._node is not None and page.cursor and not page.at:
             return (yield from self._continue_on(self._node, page, budget))
         answer, self._node = yield from self._read(page, budget)
         self.revision = answer.revision
@@ -143,6 +140,10 @@ class Paginator:
                 if failures == _PAGE_ATTEMPTS or (pause_s := budget.backoff_s()) is None:
                     raise CursorExpired(f"the scan was interrupted and must be restarted ({error})") from error
             yield SleepStep(pause_s)
+
+
+def _page_limit(remaining: int | None) -> int | None:
+    return None if remaining is None else min(remaining, _PAGE_KEYS_MAX)
 
 
 class ResumingWatcher:
@@ -220,6 +221,7 @@ class ResumingWatcher:
                     raise
             else:
                 self.stream = answer.result  # type: ignore[assignment]
+                self._previous = None if watch.from_revision is None else watch.from_revision - 1
                 break
         if cluster.is_replaced:
             self.close()
@@ -227,7 +229,6 @@ class ResumingWatcher:
         self._has_heartbeats = watch.progress_ms is not None
         self._received_bytes = 0
         self._received_ns = self._behind_ns = self._executor.now_ns()
-        self._previous = None if watch.from_revision is None else watch.from_revision - 1
 
     def _cluster_revision(self) -> Steps[int]:
         span = self._watch.range
@@ -248,8 +249,8 @@ class ResumingWatcher:
         the same errors as `open`.
         """
         if self._process != forks.process():  # the parent still reads from the same connection
-            self._process = forks.process()
             self.close()
+            self._process = forks.process()
         if self.stream is None:
             yield from self.open()
         if not self._buffered:
@@ -304,27 +305,21 @@ class ResumingWatcher:
         is_stuck = self._patience_left_s(max(self._behind_ns, self._advanced_ns)) <= 0
         return is_stuck or now_ns - self._behind_ns > _LAG_S_MAX * NS_PER_S
 
-    def changes(self) -> Steps[Sequence[RawEvent]]:
-        """Wait for events that contain changes, and return them. Returns no events once `end` has been called."""
+    def read_into(self, events: deque[RawEvent]) -> Steps[None]:
+        """Add the result of `next` to `events`, where an interrupt cannot lose it. `end` makes this return early."""
         self._is_reading = True
         try:
-            while not self.is_ended:
-                try:
-                    events = yield from self.next()
-                except Unavailable:
-                    if not self.is_ended:
-                        raise
-                else:
-                    if changed := [one for one in events if one.changes]:
-                        return changed
-            return ()
+            events += yield from self.next()
+        except Unavailable:
+            if not self.is_ended:
+                raise
         finally:
             self._is_reading = False
             if self.is_ended:
                 self.close()
 
     def end(self) -> None:
-        """End the watch. This may be called while another thread is waiting in `changes`."""
+        """End the watch. This may be called while another thread is waiting in `read_into`."""
         self.is_ended = True
         self._budget.deadline_ns = 0
         stream = self.stream
@@ -350,14 +345,16 @@ class ResumingWatcher:
 
     def _until_gap(self, events: Sequence[RawEvent]) -> Sequence[RawEvent]:
         """Return the events before the first gap. If there is a gap, the watch is reopened from there."""
+        previous = self._previous
         for count, one in enumerate(events):
-            if self._previous is not None and one.previous != self._previous:
+            if previous is not None and one.previous != previous:
                 self._abandon_node()
                 events = events[:count]
                 break
-            self._previous = one.revision if one.changes else one.previous
+            previous = one.revision if one.changes else one.previous
         if events:
             self._watch = self._watch._replace(from_revision=events[-1].revision + 1)
+        self._previous = previous
         return events
 
     def until_probe_s(self, interval_s: float) -> float:

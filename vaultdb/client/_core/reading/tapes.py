@@ -167,6 +167,11 @@ class TapeReader:
                 yield from self._watch(self._watcher, wait_s)
         except (CursorExpired, Compacted):
             self.close()
+        except (VaultError, GeneratorExit):
+            raise
+        except BaseException:  # An interrupt may have lost entries that the scan or the watch has already passed.
+            self.close()
+            raise
 
     def close(self) -> None:
         """End the watch. The next `receive` starts with a new scan."""
@@ -203,5 +208,5 @@ class TapeReader:
                     self.close()
                     return
                 if number > self._received:
-                    self.entries.append(RawEntry(number, value, event.revision))
+                    self.entries += [RawEntry(number, value, event.revision)]
                     self._received = number

@@ -167,13 +167,12 @@ class ChangePages:
         """Fetch the next page, which may be empty."""
         document = yield from self._fetch({**self._query, "limit": min(self._remaining or _PAGE_ROWS, _PAGE_ROWS)})
         found = [_change(row) for row in document["changes"][: self._remaining]]
-        if self._remaining is not None:
-            self._remaining -= len(found)
+        remaining = None if self._remaining is None else self._remaining - len(found)
         self.missing_before = max(self.missing_before or 0, document["missing_before"] or 0) or None
-        self.is_exhausted = not document["more"] or self._remaining == 0
-        self._query = {name: value for name, value in self._query.items() if name not in ("from", "to")}
+        query = {name: value for name, value in self._query.items() if name not in ("from", "to")}
         last = document["to_revision"]
-        self._query |= {"from_revision": document["next_revision"], "to_revision": last, "min_revision": last}
+        self._query = query | {"from_revision": document["next_revision"], "to_revision": last, "min_revision": last}
+        self._remaining, self.is_exhausted = remaining, not document["more"] or remaining == 0
         return found
 
 

@@ -72,10 +72,24 @@ class _Block(Uncopyable):
 
 class _BlockingBlock(_Block):
     def __enter__(self) -> Any:
-        return self._use().__enter__()
+        manager = self._use()
+        try:
+            return manager.__enter__()
+        except BaseException as interrupt:
+            self._abort(interrupt)
+            raise
 
     def __exit__(self, *error: object) -> Any:
-        return self._manager.__exit__(*error)
+        try:
+            return self._manager.__exit__(*error)
+        except BaseException as interrupt:
+            self._abort(interrupt)
+            raise
+
+    def _abort(self, interrupt: BaseException) -> None:
+        """Leave the block if an interrupt inside `contextlib` has kept it open."""
+        if self._manager.gen.gi_suspended:
+            self._manager.gen.throw(interrupt)
 
 
 class _AsyncBlock(_Block):

@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from vaultdb.client._core.runtime import forks
 from vaultdb.errors import VaultError
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 T = TypeVar("T")
 
@@ -51,9 +52,16 @@ class LoopEvent:
             self._loop.call_soon_threadsafe(self._event.set)
 
     async def wait(self, timeout_s: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._event.wait()
+        await wait_for(self._event, timeout_s)
+
+
+async def wait_for(event: asyncio.Event, timeout_s: float) -> None:
+    """Wait until the event is set, or for at most `timeout_s`."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    except TimeoutError as error:
+        raise_if_foreign(error)
 
 
 def start(coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:

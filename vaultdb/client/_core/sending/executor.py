@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import threading
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
@@ -40,6 +40,7 @@ from vaultdb.client._core.requests import (
 )
 from vaultdb.client._core.runtime import forks
 from vaultdb.client._core.runtime.retry_log import RetryLog
+from vaultdb.client._core.runtime.threads import holds_any
 from vaultdb.client._core.sending.amounts import DecimalSupport
 from vaultdb.client._core.sending.batch_retries import (
     Attempts,
@@ -53,9 +54,11 @@ from vaultdb.client._core.sending.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.sending.order import WriteOrder
 from vaultdb.client._core.sending.ports import PortSelector
 from vaultdb.client._core.sending.read_routing import ReadRouter
-from vaultdb.client._core.sending.sessions import SessionPool
+from vaultdb.client._core.sending.sessions import Claim, SessionPool
+from vaultdb.client._core.sending.timeouts import AdaptiveTimeout
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.errors import (
+    BadRequest,
     Busy,
     Forbidden,
     Rejected,
@@ -69,12 +72,13 @@ from vaultdb.errors import (
 )
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
+from vaultdb.runtime.interrupts import is_inside_call
 
 BACKOFF_S_MIN = 0.01
 BACKOFF_S_MAX = 0.5
 ATTEMPT_TIMEOUT_S_MIN = 1.0
 """The timeout of the first attempt, after which another node is tried. That is safe for writes too, because they carry
-a WriteId.
+a WriteId. It is shorter while the nodes answer quickly (timeouts.py).
 """
 ATTEMPT_TIMEOUT_S_MAX = 8.0
 """The timeout doubles with each attempt up to this limit, which exceeds the node's own `api.request_timeout_ms`."""
@@ -139,6 +143,7 @@ class RequestExecutor:
         self.decimal_support = DecimalSupport(now_ns)
         self.batcher: Callable[[], Any] = lambda: None
         """A weak reference to the client's batcher, so that the connections are closed when the client is dropped."""
+        self._get_timeout, self._write_timeout = AdaptiveTimeout(), AdaptiveTimeout()
         self._calls = 0
         self._next_discovery_ns = 0
         self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
@@ -201,21 +206,27 @@ class RequestExecutor:
             yield from self.fence(request, timeout_s)
             budget.use_longest_attempts()  # an attempt that times out ends the call
             return (yield from self._send_with_retries(request, None, budget, is_final=True))
-        count = _sequence_count(request)
+        count = len(request.operations) if type(request) is Batch else 1
         while True:
-            write_id = sessions.claim(count)
-            while isinstance(write_id, str):
-                opened = yield from self._send_with_retries(OpenSession(write_id, SESSION_TTL_MS), None, budget)
-                write_id = sessions.opened(write_id, str(opened.result), count)
-            if fence := sessions.needed_fence(request, write_id):
-                sessions.release(write_id)
-                yield from self._fence(sessions, *fence, budget)
-                continue
-            started_ns = self.now_ns()
+            claim = Claim(count)
             try:
-                answer = yield from self._send_write(request, write_id, budget)
-            except SessionNotFound as error:
-                sessions.forget(write_id.session)
+                write_id = sessions.claim(claim)
+                while isinstance(write_id, str):
+                    opened = yield from self._send_with_retries(OpenSession(write_id, SESSION_TTL_MS), None, budget)
+                    write_id = sessions.opened(write_id, str(opened.result), claim)
+                if not (fence := sessions.needed_fence(request, write_id)):
+                    started_ns, claim.undecided = self.now_ns(), request
+                    answer = yield from self._send_write(request, write_id, budget)
+                    if type(request) is not Batch or has_written(answer.result):  # type: ignore[arg-type]
+                        sessions.executed(write_id)
+                    if type(request) is not Batch or Undecided not in map(type, answer.result):  # type: ignore[call-overload]
+                        claim.undecided = None
+                    return answer
+            except Rejected as error:
+                claim.undecided = None
+                if not isinstance(error, SessionNotFound) or claim.id is None:
+                    raise
+                sessions.forget(claim.id.session)
                 if self.now_ns() - started_ns > SESSION_TTL_MS * clock.NS_PER_MS // 2:
                     raise Undecided(
                         "the write may or may not have been applied, because the client's session ended before it was "
@@ -227,18 +238,10 @@ class RequestExecutor:
                         "the write was not applied, because the call timed out before the client could replace its "
                         "expired session; try again"
                     ) from error
-            except BaseException as error:
-                if not isinstance(error, Rejected):
-                    sessions.abandon(request, write_id, count)
-                raise
-            else:
-                if type(request) is not Batch or has_written(answer.result):  # type: ignore[arg-type]
-                    sessions.executed(write_id)
-                if type(request) is Batch and Undecided in map(type, answer.result):  # type: ignore[call-overload]
-                    sessions.abandon(request, write_id, count)
-                return answer
+                continue
             finally:
-                sessions.release(write_id)
+                sessions.release(claim)
+            yield from self._fence(sessions, *fence, budget)
 
     def _send_write(self, request: WriteRequest, write_id: WriteId, budget: RetryBudget) -> Steps[NodeReply]:
         if type(request) is not Batch:
@@ -274,11 +277,12 @@ class RequestExecutor:
     def _fence(self, sessions: SessionPool, session: str, lowest: int, budget: RetryBudget) -> Steps[None]:
         """Make the nodes refuse all delayed writes of the session with numbers below `lowest`. Raises Rejected."""
         message = "the write was not sent, because an earlier write with an unknown outcome could still overwrite it"
-        while (write_id := sessions.claim_fence(session, lowest)) is None:
-            if (pause_s := budget.backoff_s()) is None:
-                raise Unavailable(message)
-            yield SleepStep(pause_s)
+        claim = Claim()
         try:
+            while (write_id := sessions.claim_fence(session, lowest, claim)) is None:
+                if (pause_s := budget.backoff_s()) is None or is_inside_call():
+                    raise Unavailable(message)
+                yield SleepStep(pause_s)
             yield from self._send_with_retries(KeepSession(session), write_id, budget)
             sessions.executed(write_id)
         except SessionNotFound:
@@ -286,7 +290,20 @@ class RequestExecutor:
         except Undecided as error:
             raise Unavailable(message) from error
         finally:
-            sessions.release(write_id)
+            sessions.release(claim)
+
+    def check_may_wait(self, name: str, lock: object, keys: Collection[str] = ()) -> None:
+        """Raise BadRequest if the method `name` would wait in vain for a thread that needs `lock` and writes `keys`,
+        because a signal handler has called it, and the interrupted call holds that thread up.
+        """
+        state = self._process_state()
+        interrupted = state.order.calling_threads.get(threading.get_ident())
+        if holds_any(lock, state.lock, state.order.lock, state.sessions.lock) or (
+            keys and interrupted and any(key is None or key in keys for key in interrupted.keys)
+        ):
+            raise BadRequest(
+                f"{name} cannot wait for the call that it has interrupted; call it after the signal handler"
+            )
 
     def _send_with_retries(
         self,
@@ -313,7 +330,7 @@ class RequestExecutor:
         node_error: VaultError | None = None
         untrusted: set[NodeEndpoint] = set()
         budget.node = None
-        calls_before = _spill_threshold(request, write_id)
+        calls_before, adaptive = self._policy(request, write_id)
         while True:
             if budget.is_wanted is not None and not budget.is_wanted():
                 if unknown is not None and write_id is not None:
@@ -321,9 +338,11 @@ class RequestExecutor:
                 raise node_error or Unavailable("no node accepted the write before the timeout")
             order = router.order(request, started_ns)
             node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
-            node.in_flight.add(budget)
+            share = 1.0 if adaptive is None else adaptive.share
+            timeout_s = budget.timeout_s(started_ns, share)
             try:
-                answer = yield from self.ports.send(node, request, write_id, budget.timeout_s(started_ns))
+                node.in_flight.add(budget)
+                answer = yield from self.ports.send(node, request, write_id, timeout_s)
                 if type(request) is Batch:
                     answer = final_results(request, answer, unknown)
             except VaultError as error:
@@ -331,7 +350,11 @@ class RequestExecutor:
                     raise undecided(unknown, error) from error
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
-                self.nodes.failed(node, now_ns(), started_ns)
+                waited_ns = now_ns() - started_ns
+                if adaptive is not None and share < 1 and waited_ns > 0.9 * timeout_s * clock.NS_PER_S:
+                    adaptive.expired()
+                    waited_ns = int(waited_ns / share)  # The node is avoided for as long as after a full timeout.
+                self.nodes.failed(node, now_ns(), now_ns() - waited_ns)
                 router.failed(node, request)
                 if node.rank < 0:
                     self._next_discovery_ns = 0
@@ -354,7 +377,9 @@ class RequestExecutor:
                     raise Unavailable(f"the call timed out; last error: {node_error or unknown or error}") from None
                 budget.log_retry(node_error or error)
             else:
-                node.backoff_ms = 0
+                node.backoff_ms = node.retry_at_ns = 0
+                if adaptive is not None:
+                    adaptive.answered(now_ns() - started_ns)
                 router.answered(node, request, started_ns)
                 if answer.revision > self.revision:
                     self._observe_revision(answer.revision)
@@ -363,6 +388,17 @@ class RequestExecutor:
                 node.in_flight.discard(budget)
             yield SleepStep(pause_s)
             started_ns = now_ns()
+
+    def _policy(self, request: Any, write_id: WriteId | None) -> tuple[int, AdaptiveTimeout | None]:
+        """Return how many calls may be in flight at the preferred node before this request is sent to the next one,
+        and the request's adaptive timeout, if it may be retried early.
+        """
+        kind, has_choice = type(request), len(self.nodes.all) > 1
+        if write_id is not None:
+            return _NODE_WRITES_MAX, self._write_timeout if has_choice else None
+        is_get = kind is GetMany or kind is Get
+        is_spread = (is_get or kind is ScanPage) and request.level != LINEARIZABLE
+        return 1 if is_spread else _NODE_READS_MAX, self._get_timeout if is_get and has_choice else None
 
     def _discover_members(self, budget: RetryBudget) -> Steps[None]:
         """Ask a node for the leader and the Redis protocol ports, using at most half of the call's remaining time."""
@@ -400,17 +436,6 @@ def _ignores_earlier_attempts(error: VaultError) -> bool:
     return isinstance(error, Unauthorized | Forbidden) or ("extension" in error.about and error.retry_after_s is None)
 
 
-def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
-    """Return how many calls may be in flight at the preferred node before this request is sent to the next node
-    instead.
-    """
-    if write_id is not None:
-        return _NODE_WRITES_MAX
-    if isinstance(request, Get | GetMany | ScanPage) and request.level != LINEARIZABLE:
-        return 1
-    return _NODE_READS_MAX
-
-
 def _reserve_s(node_error: VaultError | None) -> float:
     """Return the seconds that must be left until the deadline for a retry to be made after `node_error`.
 
@@ -418,11 +443,6 @@ def _reserve_s(node_error: VaultError | None) -> float:
     would get an unknown outcome.
     """
     return 2 * limits.THROTTLE_MS / 1000 if isinstance(node_error, Busy) else 0.0
-
-
-def _sequence_count(request: WriteRequest) -> int:
-    """Return how many sequence numbers a write uses in its session."""
-    return len(request.operations) if isinstance(request, Batch) else 1
 
 
 class RetryBudget:
@@ -443,10 +463,14 @@ class RetryBudget:
         self._attempt_s = ATTEMPT_TIMEOUT_S_MIN
         self._backoff_s = BACKOFF_S_MIN
 
-    def timeout_s(self, now_ns: int) -> float:
-        """Return the timeout for the next attempt."""
+    def timeout_s(self, now_ns: int, share: float = 1.0) -> float:
+        """Return the timeout for the next attempt. The first two get only `share` of the usual time, unless that would
+        leave too little for a retry.
+        """
         left_s = (self.deadline_ns - now_ns) / clock.NS_PER_S
         timeout_s, self._attempt_s = self._attempt_s, min(2 * self._attempt_s, ATTEMPT_TIMEOUT_S_MAX)
+        if timeout_s <= 2 * ATTEMPT_TIMEOUT_S_MIN and left_s > 4 * share * timeout_s:
+            return share * timeout_s
         return max(min(timeout_s, left_s), _TIMEOUT_S_MIN)
 
     def use_longest_attempts(self) -> None:

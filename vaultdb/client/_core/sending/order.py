@@ -14,7 +14,6 @@ joins the queue once it has computed its preview.
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
@@ -23,6 +22,7 @@ from vaultdb.client._core.requests import Batch, DeleteRange, KeyRange, PutMany,
 from vaultdb.client._core.steps import Steps, WaitStep
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 T = TypeVar("T")
 
@@ -94,8 +94,10 @@ class ThreadTicket(Ticket):
         self.wakeup.acquire()
 
     def wake(self) -> None:
-        with contextlib.suppress(RuntimeError):  # already woken
+        try:
             self.wakeup.release()
+        except RuntimeError as error:  # already woken
+            raise_if_foreign(error)
 
     def wait(self, timeout_s: float) -> None:
         self.wakeup.acquire(timeout=min(timeout_s, _RECHECK_S))
@@ -106,8 +108,8 @@ class WriteOrder:
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self.lock = threading.RLock()
-        self.calling_threads: set[int] = set()
-        """The ids of the threads that are inside a client call. A second call in such a thread can only come from a
+        self.calling_threads: dict[int, Ticket] = {}
+        """The ticket of each thread that is inside a client call. A second call in such a thread can only come from a
         signal handler or finalizer. That call does not wait for earlier writes, because the interrupted call cannot
         finish until it returns.
         """
@@ -122,10 +124,10 @@ class WriteOrder:
         if thread in self.calling_threads:
             return (yield from execute(timeout_s))
         try:
-            self.calling_threads.add(thread)
-            return (yield from self._run(ThreadTicket(request), timeout_s, execute))
+            ticket = self.calling_threads[thread] = ThreadTicket(request)
+            return (yield from self._run(ticket, timeout_s, execute))
         finally:
-            self.calling_threads.discard(thread)
+            self.calling_threads.pop(thread, None)
 
     def _run(self, ticket: Ticket, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
         ticket.keys = written_keys(ticket.request)
@@ -134,8 +136,11 @@ class WriteOrder:
                 yield from self.wait(ticket)
             return (yield from execute(self.time_left_s(ticket, timeout_s)))
         finally:
-            ticket.is_abandoned = True  # This ends the ticket even if the next line is interrupted.
-            self.finish([ticket])
+            try:
+                self.finish([ticket])
+            except BaseException:
+                self.finish([ticket])
+                raise
 
     def add(self, ticket: Ticket, timeout_s: float) -> bool:
         """Append a write's ticket to the queue of each of its keys, and return whether the write may be sent now."""
@@ -164,8 +169,8 @@ class WriteOrder:
         for ticket in self._tickets[RANGES]:
             for key in new_keys:
                 if not ticket.has_ended and _contains(ticket.request.range, key):
+                    self._tickets[key] = [*self._tickets.get(key, ()), ticket]
                     ticket.keys.append(key)  # type: ignore[attr-defined]
-                    self._tickets.setdefault(key, []).append(ticket)
 
     def wait(self, ticket: Ticket) -> Steps[None]:
         """Wait until the write has reached the front of the queues of all its keys, or has been included in a batch.
@@ -237,8 +242,8 @@ class WriteOrder:
         for position, ticket in enumerate(tickets):
             if not ticket.has_ended:
                 if position:
-                    del tickets[:position]
                     ticket.wake()
+                    del tickets[:position]
                 return ticket
         self._tickets.pop(key, None)
         return None

@@ -26,6 +26,16 @@ _PRIVATE = "/own/"
 
 
 @dataclass(slots=True, eq=False)
+class Claim:
+    """The sequence numbers of one write. It exists before they are reserved, so an interrupt cannot lose them."""
+
+    count: int = 1
+    id: WriteId | None = None
+    undecided: WriteRequest | None = None
+    """The write, for as long as it may still take effect."""
+
+
+@dataclass(slots=True, eq=False)
 class _WriteSession:
     id: str
     next: int = 1
@@ -34,14 +44,14 @@ class _WriteSession:
     that the write uses.
     """
 
-    def claim(self, count: int, lowest_min: int = 1) -> WriteId | None:
+    def claim(self, claim: Claim, lowest_min: int = 1) -> WriteId | None:
         lowest = next(iter(self.pending), self.next)
-        if self.next + count - lowest > limits.SESSION_WINDOW or lowest < lowest_min:
+        if self.next + claim.count - lowest > limits.SESSION_WINDOW or lowest < lowest_min:
             return None
-        write_id = WriteId(self.id, self.next, lowest)
-        self.pending[self.next] = count
-        self.next += count
-        return write_id
+        claim.id = WriteId(self.id, self.next, lowest)
+        self.pending[self.next] = claim.count
+        self.next += claim.count
+        return claim.id
 
 
 class SessionPool:
@@ -52,64 +62,61 @@ class SessionPool:
         are derived.
         """
         self._client = client
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         self._is_claiming = False
         self._sessions: list[_WriteSession] = []
         self._opened = 0
         self._private_count = itertools.count()
-        self._released: deque[WriteId] = deque()
+        self._released: deque[Claim] = deque()
+        self.release = self._released.append
+        """Ends a claim, so that the session's lowest awaited number can advance. An interrupt cannot prevent that."""
         self._abandoned: dict[str, dict[str | None, int]] = {}
         """The writes that the client gave up on without learning their outcome, by session and then by key. The value
         is the sequence number that follows the write. Nodes refuse the write once the session has executed a command
         whose `WriteId.lowest` is at least that number.
         """
 
-    def claim(self, count: int = 1) -> WriteId | str:
-        """Reserve `count` sequence numbers, and return the WriteId.
+    def claim(self, claim: Claim) -> WriteId | str:
+        """Reserve the claim's sequence numbers, and return the WriteId.
 
         If no session has room, return an idempotency key instead. The caller then opens a session with that key, and
         passes both to `opened`.
         """
-        with self._lock:
+        with self.lock:
             if self._is_claiming:  # a signal handler has interrupted a claim in this thread
                 return f"{self._client}{_PRIVATE}{next(self._private_count)}"
             self._is_claiming = True
             try:
                 self._apply_releases()
                 for session in self._sessions:
-                    if write_id := session.claim(count):
+                    if write_id := session.claim(claim):
                         return write_id
                 return f"{self._client}/{self._opened}"  # concurrent callers get the same key, and so share the session
             finally:
                 self._is_claiming = False
 
-    def opened(self, key: str, session: str, count: int = 1) -> WriteId | str:
-        """Register the session that was opened with the idempotency key `key`, and reserve `count` sequence numbers.
+    def opened(self, key: str, session: str, claim: Claim) -> WriteId | str:
+        """Register the session that was opened with the idempotency key `key`, and reserve the claim's numbers.
         Returns their WriteId, or another idempotency key if yet another session must be opened.
         """
         if _PRIVATE in key:
-            return WriteId(session, 1, 1)
-        with self._lock:
+            claim.id = WriteId(session, 1, 1)
+            return claim.id
+        with self.lock:
             if key == f"{self._client}/{self._opened}":
                 self._opened += 1
                 self._sessions.append(_WriteSession(session))
-        return self.claim(count)
-
-    def release(self, write_id: WriteId) -> None:
-        """Mark a write as finished or abandoned, so that the session's lowest awaited sequence number can advance past
-        it.
-        """
-        self._released.append(write_id)
+        return self.claim(claim)
 
     def forget(self, session: str) -> None:
         """Drop a session that the server no longer knows."""
-        with self._lock:
+        with self.lock:
             self._sessions = [one for one in self._sessions if one.id != session]
             self._abandoned.pop(session, None)
 
     def take_idle(self) -> list[str]:
         """Remove and return the sessions whose writes all have a known outcome, so that they can be closed."""
-        with self._lock:
+        with self.lock:
             if self._is_claiming:
                 return []
             self._is_claiming = True
@@ -121,13 +128,12 @@ class SessionPool:
             finally:
                 self._is_claiming = False
 
-    def abandon(self, request: WriteRequest, write_id: WriteId, count: int) -> None:
-        """Record that a write, which uses `count` sequence numbers, may still take effect."""
-        end = write_id.sequence + count
-        with self._lock:
-            for key in written_keys(request):
-                ends = self._abandoned.setdefault(write_id.session, {})
-                ends[key] = max(end, ends.get(key, 0))
+    def _note_abandoned(self, claim: Claim) -> None:
+        """If the write of a released claim may still take effect, record that."""
+        if claim.undecided is not None and claim.id is not None:
+            for key in written_keys(claim.undecided):
+                ends = self._abandoned.setdefault(claim.id.session, {})
+                ends[key] = max(claim.id.sequence + claim.count, ends.get(key, 0))
 
     def needed_fence(self, request: WriteRequest, write_id: WriteId | None) -> tuple[str, int] | None:
         """Check whether an earlier write to the keys of `request`, whose outcome is unknown, could still take effect
@@ -136,24 +142,26 @@ class SessionPool:
         Return the session of the fence and the sequence number below which it must refuse writes, or None if no fence
         is needed.
         """
-        if not self._abandoned:
+        if not self._released and not self._abandoned:
             return None
         keys = written_keys(request)
-        with self._lock:
+        with self.lock:
+            for claim in self._released.copy():
+                self._note_abandoned(claim)
             for session, ends in [*self._abandoned.items()] if keys else ():
                 end = max(ends.values() if RANGES in keys else [ends.get(key, 0) for key in (RANGES, *keys)], default=0)
                 if end > (write_id.lowest if write_id is not None and write_id.session == session else 0):
                     return session, end
         return None
 
-    def claim_fence(self, session: str, lowest: int) -> WriteId | None:
+    def claim_fence(self, session: str, lowest: int, claim: Claim) -> WriteId | None:
         """Reserve the sequence number for a fence, a command that makes the nodes refuse the session's writes numbered
         below `lowest`.
 
         Returns None while such writes are still in flight, since the fence would discard their results, or while the
         session has no room.
         """
-        with self._lock:
+        with self.lock:
             if self._is_claiming:
                 return None
             self._is_claiming = True
@@ -161,7 +169,7 @@ class SessionPool:
                 self._apply_releases()
                 for one in self._sessions:
                     if one.id == session:
-                        return one.claim(1, lowest)
+                        return one.claim(claim, lowest)
                 return WriteId(session, lowest, lowest)  # the private session of a signal handler
             finally:
                 self._is_claiming = False
@@ -171,7 +179,7 @@ class SessionPool:
         that are numbered below the command's `lowest`.
         """
         if write_id.session in self._abandoned:
-            with self._lock:
+            with self.lock:
                 ends = self._abandoned.get(write_id.session, {})
                 for key in [key for key, end in [*ends.items()] if end <= write_id.lowest]:
                     ends.pop(key, None)
@@ -180,7 +188,8 @@ class SessionPool:
 
     def _apply_releases(self) -> None:
         while self._released:
-            write_id = self._released.popleft()
+            self._note_abandoned(claim := self._released[0])
             for session in self._sessions:
-                if session.id == write_id.session:
-                    session.pending.pop(write_id.sequence, None)
+                if claim.id is not None and session.id == claim.id.session:
+                    session.pending.pop(claim.id.sequence, None)
+            del self._released[0]

@@ -33,8 +33,8 @@ class Scope:
     def entered(self) -> Iterator[None]:
         """Make this the innermost scope for a block, and discard its writes if the block raises."""
         previous = innermost.get()
-        innermost.set(self)
         try:
+            innermost.set(self)
             yield
         except BaseException:
             self.has_failed = True
@@ -64,7 +64,8 @@ def _stack() -> list[Scope]:
 
 def running(executor: RequestExecutor) -> Scope | None:
     """Return the innermost scope of a client whose function has not returned yet."""
-    return next((scope for scope in _stack() if scope.executor is executor and not scope.is_over), None)
+    own = (scope for scope in _stack() if scope.executor is executor)
+    return next((scope for scope in own if not scope.is_over and not scope.attempt.is_over), None)
 
 
 def warn_if_inside(executor: RequestExecutor) -> None:

@@ -21,7 +21,6 @@ from typing import Any, NamedTuple
 from vaultdb import decimals
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.requests import (
-    Append,
     Comparison,
     Delete,
     Get,
@@ -39,7 +38,7 @@ from vaultdb.client._core.transactions import holds
 from vaultdb.client._core.transactions.prefetch import Prefetched, Row, encoded
 from vaultdb.client._core.transactions.read_set import ReadSet, contains
 from vaultdb.client._core.transactions.scopes import Scope
-from vaultdb.client._core.transactions.turns import Waiter, queues_of
+from vaultdb.client._core.transactions.turns import TurnQueues, Waiter, queues_of
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.consumers import BaseConsumer
 from vaultdb.client.locks import Lock
@@ -90,33 +89,40 @@ class Attempt:
         self.advances: list[Advance] = []
         self._actions: list[tuple[Scope, SingleWrite | Advance]] = []
         self._lock = threading.RLock()
+        self._unfinished_changes = 0
         self.result: Any = None
         self.error: BaseException | None = None
 
     def add(self, scope: Scope, action: SingleWrite | Advance) -> None:
         with self._lock:
+            self._unfinished_changes += 1
             self._actions.append((scope, action))
             if isinstance(action, Advance):
                 self.advances.append(action)
-                return
-            self.writes.append(action)
+            else:
+                self.writes.append(action)
             if isinstance(action, Increment):
                 self.pending.setdefault(action.key, []).append(action)
-            elif not isinstance(action, Append):
+            elif isinstance(action, (Put, Delete)):
                 self.pending[action.key] = [action]
+            self._unfinished_changes -= 1
 
     def roll_back(self, nested: Scope) -> None:
         """Discard the writes of a nested function. Its reads stay, because its exception may depend on them."""
         with self._lock:
             if self.is_over:
                 return
+            self._unfinished_changes += 1
             kept = [(scope, action) for scope, action in self._actions if not scope.is_within(nested)]
             self._actions, self.writes, self.pending, self.advances = [], [], {}, []
             for scope, action in kept:
                 self.add(scope, action)
+            self._unfinished_changes -= 1
 
     def end(self) -> None:
         self.is_over = True
+        if self.error is None and (self._unfinished_changes or any(scope.has_failed for scope, _ in self._actions)):
+            self.error = BadRequest("the transaction function went on after an interrupted write; nothing was written")
         self._actions.clear()  # The scopes refer back to this attempt.
 
     def get_many(self, keys: Sequence[str]) -> Steps[list[bytes | None]]:
@@ -223,9 +229,15 @@ class TransactCall:
             yield from self._release()
             raise
         finally:
-            for consumer, _ in self._prepared:
-                consumer._retrying.pop(self, None)
-            queues.leave(self._waiter)
+            try:
+                self._leave(queues)
+            finally:
+                self._leave(queues)
+
+    def _leave(self, queues: TurnQueues) -> None:
+        for consumer, _ in self._prepared:
+            consumer._retrying.pop(self, None)
+        queues.leave(self._waiter)
 
     def _limit_turn(self) -> None:
         """Leave the queues for a while if this call keeps losing although it is its turn. The first loss does not

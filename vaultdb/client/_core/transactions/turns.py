@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Hashable
+from contextvars import ContextVar
 from itertools import cycle
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
@@ -45,7 +46,10 @@ class TurnQueues:
                 yield WaitStep(waiter.wait, timeout_s)
             return (yield from scan)
         finally:
-            self.leave(waiter)
+            try:
+                self.leave(waiter)
+            finally:
+                self.leave(waiter)
 
     def join(self, waiter: Waiter, names: Collection[Hashable]) -> bool:
         """Add the waiter to the queues of `names`, unless it has joined before. Return whether it is its turn."""
@@ -57,26 +61,31 @@ class TurnQueues:
             return self._is_first(waiter)
 
     def leave(self, waiter: Waiter) -> None:
-        """Remove the waiter from its queues, and wake those whose turn it is now."""
+        """Remove the waiter from its queues, and wake those whose turn it is now. Callers do this twice, in case the
+        first call is interrupted.
+        """
         with self._lock:
             following = set()
-            for name in self._names.pop(waiter, ()):
-                queue = self._queues[name]
-                del queue[waiter]
+            for name in self._names.get(waiter, ()):
+                queue = self._queues.get(name, {})
+                queue.pop(waiter, None)
                 if queue:
                     following.add(next(iter(queue)))
                 else:
-                    del self._queues[name]
+                    self._queues.pop(name, None)
             for other in filter(self._is_first, following):
                 other.set()
+            self._names.pop(waiter, None)
 
     def _is_first(self, waiter: Waiter) -> bool:
-        return all(next(iter(self._queues[name])) is waiter for name in self._names.get(waiter, ()))
+        return all(next(iter(self._queues.get(name, ())), None) is waiter for name in self._names.get(waiter, ()))
 
 
 _by_write_order: WeakKeyDictionary[object, TurnQueues] = WeakKeyDictionary()
+private_queues: ContextVar[TurnQueues | None] = ContextVar("vaultdb_turns", default=None)
+"""The queues of a signal handler's transaction, which must not wait for the one that it has interrupted."""
 
 
 def queues_of(executor: RequestExecutor) -> TurnQueues:
     """Return the queues of a client. Like its write order, they are separate for each process and event loop."""
-    return _by_write_order.setdefault(executor.write_order(), TurnQueues())
+    return private_queues.get() or _by_write_order.setdefault(executor.write_order(), TurnQueues())

@@ -18,11 +18,17 @@ import signal
 import sys
 from types import FrameType
 
+from vaultdb.errors import VaultError
+
 _SOCKET_TIMEOUT = r"(.*The \w+ operation )?timed out"
 
 
 def raise_if_foreign(error: BaseException) -> None:
-    """Raise a caught exception again if it comes from a signal handler, or from a timeout of gevent or eventlet."""
+    """Raise a caught exception again if it comes from a signal handler, or from a timeout of gevent or eventlet.
+    If such an exception has been converted to a VaultError, raise the original.
+    """
+    if isinstance(error, VaultError) and error.__cause__ is not None:
+        raise_if_foreign(error.__cause__)
     trace = error.__traceback__
     while trace is not None and (trace := trace.tb_next) is not None:
         if _is_handler(trace.tb_frame) or (trace.tb_next is None and _is_thrown(trace.tb_frame, error)):

@@ -1,0 +1,1 @@
+"""Tests that interrupt each public operation of the clients wherever Python could."""

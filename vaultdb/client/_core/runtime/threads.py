@@ -1,0 +1,62 @@
+"""Replaces the parts of `threading` that an exception from a signal handler can leave locked."""
+
+from __future__ import annotations
+
+import _thread
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from vaultdb.runtime.interrupts import raise_if_foreign
+
+_WAIT_S_MAX = threading.TIMEOUT_MAX / 2
+
+
+class ThreadEvent:
+    """An event for which one thread waits. Setting it takes no lock, so a finalizer may do that too."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+
+    def set(self) -> None:
+        self.is_set = True
+        self._wakeups.put(None)
+
+    def wait(self, timeout_s: float = _WAIT_S_MAX) -> None:
+        if not self.is_set:
+            with suppress(Empty):
+                self._wakeups.get(timeout=min(timeout_s, _WAIT_S_MAX))
+
+
+def start_thread(target: Callable[[], object], name: str) -> bool:
+    """Start a daemon thread. Return False if no more threads are available, or if the program is ending.
+
+    `Thread.start` is called from a temporary thread, where nothing interrupts it.
+    """
+    thread, done = threading.Thread(target=target, name=name, daemon=True), ThreadEvent()
+
+    def start() -> None:
+        try:
+            with suppress(RuntimeError):
+                thread.start()
+        finally:
+            done.set()
+
+    if sys.is_finalizing():
+        return False
+    try:
+        _thread.start_new_thread(start, ())
+    except RuntimeError as error:
+        raise_if_foreign(error)
+        return False
+    done.wait()
+    return thread.ident is not None
+
+
+def holds_any(*locks: Any) -> bool:
+    """Return whether this thread holds one of these reentrant locks."""
+    return any(lock._is_owned() for lock in locks)
