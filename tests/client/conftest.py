@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+import hiredis
 import pytest
 
 from bench.harness.cluster import LocalCluster
@@ -17,10 +18,22 @@ from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client._core.sending import executor
+from vaultdb.client._transport import native_format
 from vaultdb.testing import MemoryNode
 
 HISTORY_REVISIONS = 10
 TICK_S = 0.05
+
+
+@pytest.fixture(autouse=True)
+def _commands_have_no_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """hiredis crashes if Ctrl-C arrives while it formats a number."""
+
+    def pack_command(words: Any) -> Any:
+        assert all(isinstance(word, str | bytes) for word in words), words
+        return hiredis.pack_command(words)
+
+    monkeypatch.setattr(native_format, "pack_command", pack_command)
 
 
 @pytest.fixture(scope="package")

@@ -120,8 +120,9 @@ class RedisClient:
         """Send all requests in one pipeline, and return the answers. Errors of the server are returned as
         hiredis.ReplyError. Raises Unknown if an answer is missing.
         """
+        commands = [tuple(str(one) if isinstance(one, int) else one for one in request) for request in requests]
         try:
-            self._socket.sendall(b"".join(pack_command(tuple(request)) for request in requests))
+            self._socket.sendall(b"".join(map(pack_command, commands)))
             return [self._receive() for _ in requests]
         except (OSError, hiredis.ProtocolError) as error:
             raise Unknown(

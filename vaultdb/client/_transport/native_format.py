@@ -79,7 +79,7 @@ def encode_request(request: Request, write_id: WriteId | None) -> bytes:
 
 
 def pack_command(words: Words) -> bytes:
-    command: bytes = hiredis.pack_command(words)
+    command: bytes = hiredis.pack_command(words)  # type: ignore[arg-type]
     return command
 
 
@@ -165,7 +165,8 @@ def _txn(request: Txn) -> Words:
 def _put_many(request: PutMany) -> Words:
     if request.ttl_ms is not None or request.lease is not None:
         return _txn(request.txn())
-    return "VAULT.TXN", "THEN", *chain.from_iterable(zip(repeat("PUT"), request.keys, request.values, strict=False))
+    puts: Iterable[Words] = zip(repeat("PUT"), request.keys, request.values, strict=False)
+    return "VAULT.TXN", "THEN", *chain.from_iterable(puts)
 
 
 def _batch_item(one: Operation | Txn | PutMany) -> Words:
