@@ -2,16 +2,112 @@
 
 from __future__ import annotations
 
+import json
+import logging
 import mmap
 import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
 from pathlib import Path
+from typing import TextIO
 
 import pytest
 
+from tests.processes import PATIENCE_S
 from vaultdb.config import LoggingSettings
-from vaultdb.runtime import logs
-from vaultdb.runtime.logs import LineSink
+from vaultdb.runtime import line_sink, logs
+from vaultdb.runtime.line_sink import LineSink
 from vaultdb.runtime.supervisor_link import SHARED_BYTES, SupervisorLink, apply_log_level
+
+
+@pytest.fixture(autouse=True)
+def _patient_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(line_sink, "_FLUSH_S", PATIENCE_S)
+
+
+@pytest.fixture(params=["pipe", "non-blocking pipe", "socket", "terminal"])
+def output(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, int]]:
+    """The reading end of an output, and the descriptor of its writing end."""
+    if request.param == "socket":
+        read_fd, fd = (end.detach() for end in socket.socketpair())
+    else:
+        read_fd, fd = os.openpty() if request.param == "terminal" else os.pipe()
+    os.set_blocking(fd, request.param != "non-blocking pipe")
+    with open(fd, "wb"), open(read_fd, encoding="utf-8") as reader:
+        yield reader, fd
+
+
+def test_a_blocked_output_drops_audit_events_last_and_counts_all_losses(
+    output: tuple[TextIO, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, fd = output
+    monkeypatch.setattr(logs, "_STDERR", fd)
+    logs.configure(LoggingSettings(), node="node0")
+    count, text = 1_000, "x" * 10_000
+    for number in range(count):
+        logs.logger("ordinary").info(text, number=number)
+        logs.audit_logger().info(text, number=number)
+    kept: dict[str, list[int]] = {"ordinary": [], "audit": []}
+    lost = lost_audit = 0
+    while sum(map(len, kept.values())) + lost < 2 * count:
+        event = json.loads(reader.readline())
+        assert event["node"] == "node0"
+        if "lost" in event:
+            lost, lost_audit = lost + event["lost"], lost_audit + event["lost_audit"]
+        else:
+            kept[event["component"]].append(event["number"])
+    assert 50 <= len(kept["ordinary"]) == count - lost + lost_audit < 100
+    assert 700 < len(kept["audit"]) == count - lost_audit < count
+    assert kept["audit"][:700] == list(range(700))
+    logging.Logger("a library").warning("its warnings take the same way")
+    assert reader.readline() == "its warnings take the same way\n"
+
+
+def test_an_output_that_is_read_loses_nothing(output: tuple[TextIO, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the caller does not wait for the thread, and fills the buffer."""
+    reader, fd = output
+    monkeypatch.setattr(line_sink, "BUFFER_BYTES", 1)
+    monkeypatch.setattr(line_sink, "_BLOCKED_S", PATIENCE_S)
+    lines, received = [f"{number:1000}" for number in range(500)], list[str]()
+    thread = threading.Thread(target=lambda: received.extend(reader.readline()[:-1] for _ in lines), daemon=True)
+    thread.start()
+    sink = LineSink(fd, "{} {}".format)
+    for line in lines:
+        sink.write(line)
+    thread.join(PATIENCE_S)
+    assert received == lines
+
+
+_BUFFERING_PROGRAM = """
+import os, sys, threading
+from vaultdb.runtime import line_sink
+sink = line_sink.LineSink(2, "{} {}".format)
+if sys.argv[1] == "no threads":
+    threading.stack_size(1 << 60)
+if sys.argv[1] == "read":
+    line_sink._FLUSH_S = 600
+for number in range(500):
+    sink.write(f"{number:1000}")
+if os.fork():
+    os.wait()
+    print("buffered", flush=True)
+"""
+
+
+@pytest.mark.parametrize("case", ["read", "never read", "no threads"])
+def test_buffered_lines_are_flushed_once_at_exit_with_a_deadline(case: str) -> None:
+    command = [sys.executable, "-Wignore", "-c", _BUFFERING_PROGRAM, case]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stderr is not None
+        assert process.stdout.readline() == b"buffered\n"
+        if case != "read":
+            assert process.wait(PATIENCE_S) == 0
+        numbers = [*map(int, process.stderr)]
+    assert numbers == list(range(500 if case == "read" else max(1, len(numbers))))
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no /dev/full")
@@ -25,15 +121,17 @@ def test_lost_lines_are_counted_and_reported(tmp_path: Path) -> None:
     path.write_text("whole\nhalf a li")
     fd = os.open("/dev/full", os.O_WRONLY)
     try:
-        sink = LineSink(fd, lambda lost: f"{lost} lost")
+        sink = LineSink(fd, lambda lost, _: f"{lost} lost")
         for line in ("one", "two", "three"):
-            sink.msg(line)
+            sink.write(line)
+        sink.flush()
         assert sink.lost == 3
         file_fd = os.open(path, os.O_WRONLY | os.O_APPEND)
         os.dup2(file_fd, fd)
         os.close(file_fd)
-        sink.info("four")
-        sink.error("five")
+        sink.write("four")
+        sink.write("five")
+        sink.flush()
         assert sink.lost == 0
     finally:
         os.close(fd)
@@ -43,8 +141,9 @@ def test_lost_lines_are_counted_and_reported(tmp_path: Path) -> None:
 def test_logging_to_a_closed_descriptor_counts_the_line_as_lost() -> None:
     fd = os.open(os.devnull, os.O_WRONLY)
     os.close(fd)
-    sink = LineSink(fd, str)
-    sink.warning("nobody reads this")
+    sink = LineSink(fd, "{} {}".format)
+    sink.write("nobody reads this")
+    sink.flush()
     assert sink.lost == 1
 
 

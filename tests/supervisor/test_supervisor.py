@@ -8,6 +8,7 @@ import resource
 import signal
 import stat
 import subprocess
+import termios
 
 import psutil
 import pytest
@@ -152,6 +153,20 @@ def test_an_unwritable_log_does_not_stop_any_process(start_node: NodeFactory) ->
     restarts_to(node, "storage", 3)
     assert stop(node) == 0
     assert not node.live_processes()
+
+
+def test_a_paused_terminal_does_not_stop_any_process(start_node: NodeFactory) -> None:
+    node = start_node()
+    node.wait_until_running()
+    assert stop(node) == 0
+    screen, fd = os.openpty()
+    with open(screen, "rb"), open(fd, "w") as terminal:
+        termios.tcflow(terminal, termios.TCOOFF)
+        node.supervisor = node.spawn(stdout=terminal, stderr=terminal)
+        node.wait_until_running()
+        os.kill(node.process("storage")["pid"], signal.SIGKILL)
+        restarts_to(node, "storage", 3)
+        assert stop(node) == 0
 
 
 def test_a_loop_of_clean_exits_is_a_failure_too(start_node: NodeFactory) -> None:

@@ -2,6 +2,7 @@
 
 clock.py             the only module that reads a clock
 logs.py              structured logging
+line_sink.py         writes lines to an output that may fail or block
 loop_timer.py        times the iterations of a main loop, and logs the slow ones
 contention.py        detects that CPU time is short
 histograms.py        latency histograms

@@ -1,6 +1,6 @@
 """Structured logging to standard error, with one line for each event, as JSON or for a console.
 
-Do not log on hot paths. Logging never ends a process: a line that cannot be written is counted and dropped.
+Do not log on hot paths. Logging neither ends a process nor waits for a reader that has stopped (line_sink.py).
 
 structlog is imported on first use, because the script process does without it.
 """
@@ -8,13 +8,13 @@ structlog is imported on first use, because the script process does without it.
 from __future__ import annotations
 
 import json
-import os
 import sys
 import traceback
-from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial, partialmethod
 from typing import TYPE_CHECKING, cast
+
+from vaultdb.runtime.line_sink import LineSink
 
 if TYPE_CHECKING:
     import structlog
@@ -26,34 +26,16 @@ _LOST_LINES = "log lines could not be written"
 _plain_logger: _PlainLogger | None = None
 
 
-class LineSink:
-    """Writes whole lines to a file descriptor, and drops them if that fails.
+class _SinkLogger:
+    """Passes the lines that structlog or `logging` has rendered to a sink."""
 
-    It does not buffer, so that a forked child inherits no pending lines. When writing works again, it first writes
-    `notice(lost)`, which reports how many lines were dropped.
-    """
+    def __init__(self, sink: LineSink, name: str = "", *_: object) -> None:
+        self._sink, self._is_audit = sink, name == "audit"
 
-    def __init__(self, fd: int, notice: Callable[[int], str]) -> None:
-        self._fd = fd
-        self._notice = notice
-        self.lost = 0
+    def write(self, line: str) -> None:
+        self._sink.write(line.removesuffix("\n"), is_audit=self._is_audit)
 
-    def msg(self, line: str) -> None:
-        if self.lost and self._write("\n" + self._notice(self.lost)):  # a full disk may have taken a part of a line
-            self.lost = 0
-        if self.lost or not self._write(line):
-            self.lost += 1
-
-    log = debug = info = warn = warning = fatal = failure = err = error = critical = exception = msg
-
-    def _write(self, line: str) -> bool:
-        data = (line + "\n").encode(errors="backslashreplace")
-        try:
-            while data:
-                data = data[os.write(self._fd, data) :]
-        except OSError:  # a full disk, a reader that is gone, a descriptor that is closed
-            return False
-        return True
+    msg = log = debug = info = warn = warning = fatal = failure = err = error = critical = exception = write
 
 
 class _PlainLogger:
@@ -61,7 +43,7 @@ class _PlainLogger:
 
     def __init__(self, fields: dict[str, object], sink: LineSink | None = None) -> None:
         self._fields = fields
-        self._sink = sink or LineSink(_STDERR, lambda lost: self._render("warning", _LOST_LINES, {"lost": lost}))
+        self._sink = sink or LineSink(_STDERR, lambda lost, _: self._render("warning", _LOST_LINES, {"lost": lost}))
 
     def bind(self, **fields: object) -> _PlainLogger:
         return _PlainLogger(self._fields | fields, self._sink)
@@ -70,7 +52,7 @@ class _PlainLogger:
         if exc_info is not None:
             fields["exception"] = "".join(traceback.format_exception(exc_info)).rstrip()
         if level != "debug":
-            self._sink.msg(self._render(level, event, fields))
+            self._sink.write(self._render(level, event, fields))
 
     def _render(self, level: str, event: str, fields: dict[str, object]) -> str:
         timestamp = datetime.now(UTC).isoformat().replace("+00:00", "Z")
@@ -97,6 +79,8 @@ def set_level(level: str) -> None:
 
 def configure(settings: LoggingSettings, **bound: str | int) -> None:
     """Set up logging for this process. The fields in `bound`, such as node and process, are added to every line."""
+    import logging
+
     import structlog
 
     renderer: structlog.typing.Processor = (
@@ -111,10 +95,12 @@ def configure(settings: LoggingSettings, **bound: str | int) -> None:
         structlog.processors.format_exc_info,
         renderer,
     ]
-    sink = LineSink(_STDERR, partial(_render_lost_lines, processors))
+    sink = LineSink(_STDERR, partial(_render_lost_lines, processors, bound))
+    logging.lastResort = logging.StreamHandler(_SinkLogger(sink))  # It receives the warnings of libraries.
+    logging.lastResort.setLevel(logging.WARNING)
     structlog.configure(
         processors=processors,
-        logger_factory=lambda *_: sink,
+        logger_factory=partial(_SinkLogger, sink),
         cache_logger_on_first_use=False,
     )
     set_level(settings.level)
@@ -128,8 +114,10 @@ def _number_of(level: str) -> int:
     return logging.getLevelNamesMapping()[level.upper()]
 
 
-def _render_lost_lines(processors: list[structlog.typing.Processor], lost: int) -> str:
-    event: structlog.typing.ProcessorReturnValue = {"event": _LOST_LINES, "lost": lost}
+def _render_lost_lines(
+    processors: list[structlog.typing.Processor], bound: dict[str, str | int], lost: int, audit: int
+) -> str:
+    event: structlog.typing.ProcessorReturnValue = {"event": _LOST_LINES, "lost": lost, "lost_audit": audit, **bound}
     for processor in processors:
         assert isinstance(event, dict)
         event = processor(None, "warning", event)
@@ -151,5 +139,7 @@ def audit_logger() -> structlog.typing.FilteringBoundLogger:
     import structlog
 
     wrapper = structlog.make_filtering_bound_logger(_number_of("info"))
-    log: structlog.typing.FilteringBoundLogger = structlog.wrap_logger(None, wrapper_class=wrapper, component="audit")
+    log: structlog.typing.FilteringBoundLogger = structlog.wrap_logger(
+        None, wrapper_class=wrapper, logger_factory_args=["audit"], component="audit"
+    )
     return log

@@ -16,7 +16,7 @@ import setproctitle
 
 from vaultdb.config import LoggingSettings
 from vaultdb.errors import ConfigInvalid, ExitCode, Fatal, IoFailed, NotRebuilt
-from vaultdb.runtime import logs
+from vaultdb.runtime import line_sink, logs
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.supervisor.identity import ProcessIdentity
@@ -185,6 +185,7 @@ def exit_with_outcome_of(
         exit_message.write(message)
         logs.logger("process").exception("ended by a bug", error=message, exit_code=int(code))
     finally:
+        line_sink.flush_all()
         _flush_standard_streams()
         os._exit(code)
 
