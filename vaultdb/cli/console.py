@@ -83,6 +83,10 @@ def _without_passwords(message: str) -> str:
     return _PASSWORD.sub(r"\1***@", message)
 
 
+def missing_module(error: ImportError) -> str:
+    return f"{sys.executable} was built without the module {error.name}; use a Python that has it"
+
+
 @contextlib.contextmanager
 def report_errors() -> Iterator[None]:
     """Turn errors into a message on standard error and an exit status: 2 for an invalid configuration, and 1 otherwise.
@@ -103,6 +107,10 @@ def report_errors() -> Iterator[None]:
     except VaultError as error:
         advise(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(1)
+    except ModuleNotFoundError as error:
+        if error.name not in sys.stdlib_module_names:
+            raise
+        raise click.ClickException(missing_module(error)) from error
     except BrokenPipeError:  # the reader of standard output is gone
         raise
     except OSError as error:

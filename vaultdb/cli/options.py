@@ -5,6 +5,7 @@ The configuration modules are imported on demand, which makes a command with exp
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import os
@@ -16,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from vaultdb.cli.console import exit_immediately, sigint_handler, warn
+from vaultdb.cli.console import exit_immediately, missing_module, sigint_handler, warn
 from vaultdb.cli.paths import PATH_TEXT
-from vaultdb.errors import Unavailable
+from vaultdb.errors import ConfigInvalid, Unavailable
 from vaultdb.runtime import command_line
 from vaultdb.runtime.command_line import program
 
@@ -40,14 +41,25 @@ def preload_parts() -> EntryPoints:
     This runs once before the first fork, so the processes share that memory, and a restart imports nothing.
     """
     with sigint_handler(exit_immediately):  # Ctrl-C during an import should not print a traceback
-        from monitor.server import run as monitor
+        with contextlib.suppress(ModuleNotFoundError):  # Only the monitor needs sqlite3, which Python may lack.
+            import monitor.server  # noqa: F401
         from vaultdb.cli.auto_rebuild import REBUILD_ENTRY_POINTS
         from vaultdb.cluster.launcher.children import EntryPoints
         from vaultdb.supervisor.entry_points import ENTRY_POINTS
 
     gc.collect()
     gc.freeze()
-    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor, _run_archiver, _archive_tail)
+    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, _run_monitor, _run_archiver, _archive_tail)
+
+
+def _run_monitor(config: Config, supervision: SupervisorLink) -> int:
+    try:
+        import sqlite3  # noqa: F401
+    except ModuleNotFoundError as error:
+        raise ConfigInvalid("the monitor cannot run", [missing_module(error)]) from error
+    from monitor.server import run
+
+    return run(config, supervision)
 
 
 def _run_archiver(config: Config, supervision: SupervisorLink) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import lzma
 import shlex
 import shutil
 import tarfile
@@ -10,6 +9,7 @@ import tempfile
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
@@ -19,6 +19,9 @@ from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.logs import logger
 from vaultdb.storage.snapshots import inspection
 from vaultdb.storage.snapshots.inspection import DatabaseSummary as DatabaseSummary
+
+_DECOMPRESSORS = {b"\x1f\x8b": "gzip", b"BZh": "bz2", b"\xfd7zXZ": "lzma"}
+"""The modules by the first bytes of a file. tarfile itself needs a seekable file, or reads only the first stream."""
 
 
 @contextmanager
@@ -39,18 +42,24 @@ def as_directory(path: Path, scratch_parent: Path | None = None) -> Iterator[Pat
 
 def _unpack(path: Path, directory: Path) -> None:
     """Copy the regular files out of a tar file, without their folders, so that none is written elsewhere."""
+    module = None
     try:
-        with tarfile.open(path, "r|*") as tar:
-            for member in tar:
-                if member.isreg() and (content := tar.extractfile(member)):
-                    with (directory / Path(member.name).name).open("xb") as copy:
-                        shutil.copyfileobj(content, copy)
+        with path.open("rb") as file:
+            names = [name for magic, name in _DECOMPRESSORS.items() if file.peek().startswith(magic)]
+            module = import_module(names[0]) if names else None
+            with module.open(file) if module else file as stream, tarfile.open(fileobj=stream, mode="r|*") as tar:
+                for member in tar:
+                    if member.isreg() and (content := tar.extractfile(member)):
+                        with (directory / Path(member.name).name).open("xb") as copy:
+                            shutil.copyfileobj(content, copy)
+    except ImportError as error:
+        raise IoFailed(f"this Python lacks the module {error.name}; decompress {path} first") from error
     except FileExistsError as error:
         raise CorruptData(f"{path} has several files of one name; unpack it, and choose one backup") from error
-    except (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError) as error:
+    except (tarfile.TarError, EOFError, OSError, zlib.error, getattr(module, "LZMAError", EOFError)) as error:
+        if isinstance(error, OSError) and error.errno:  # gzip and bz2 report damage as an OSError without a number.
+            raise IoFailed(f"cannot unpack {path} in {directory.parent}: {error.strerror}") from error
         raise CorruptData(f"{path} is neither a directory nor a complete tar file ({error})") from error
-    except OSError as error:
-        raise IoFailed(f"cannot unpack {path} in {directory.parent}: {error.strerror}") from error
 
 
 def load(directory: Path) -> Manifest:
