@@ -5,6 +5,7 @@ heartbeats, timeouts and shutdown.
 from __future__ import annotations
 
 import asyncio
+import resource
 import socket
 from typing import Any
 
@@ -57,6 +58,10 @@ STOP_LAST_MS = 200
 """The additional time after STOP_GRACE_MS for sending the last responses. Both together, plus two ticks, must fit into
 this process's share of the node's shutdown time, `stop_deadline_ms`.
 """
+_RESERVED_FILES = 160
+"""The open files that clients cannot use up. The process needs them for itself, and to send refusals."""
+_HTTP_ONLY_FILES = 16
+"""The further files that Redis clients cannot use up, so that /status stays reachable."""
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
@@ -150,6 +155,11 @@ class ApiProcess:
             self._counters,
         )
         self._redis = RedisServer(self._redis_connections, addresses, self._certificates)
+        allowed = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        if 0 < (files := max(allowed // 2, allowed - _RESERVED_FILES)) < 2 * settings.connections_max:
+            self._log.warning("the open file limit (ulimit -n) restricts connections", limit=allowed, connections=files)
+            self._http.files_available = lambda: files - len(self._redis_connections.open)
+            self._redis_connections.files_available = lambda: files - _HTTP_ONLY_FILES - len(self._http.open)
 
     async def serve(self, listeners: list[socket.socket]) -> None:
         """Serve until the process is asked to stop or `fatal` is set, then shut down gracefully. Raises

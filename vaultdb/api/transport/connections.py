@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import select
+from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
@@ -47,7 +48,9 @@ class ConnectionSet(Generic[C]):
         """`timeout_ms` limits both the time to receive a complete request and the time for a client to read its
         response.
         """
-        self.connections_max = connections_max
+        self.configured_max = connections_max
+        self.files_available: Callable[[], int] | None = None
+        """Returns how many connections the limit on open files currently allows. It is None if that limit is ample."""
         self.timeout_ms = timeout_ms
         self.open: set[C] = set()
         self.is_stopping = False
@@ -57,6 +60,15 @@ class ConnectionSet(Generic[C]):
     def __call__(self) -> C:
         """Create a connection, as asyncio's protocol factory."""
         raise NotImplementedError  # If only subclasses had this method, mypyc would give them another memory layout.
+
+    @property
+    def connections_max(self) -> int:
+        available = self.files_available
+        return self.configured_max if available is None else max(0, min(self.configured_max, available()))
+
+    @connections_max.setter
+    def connections_max(self, count: int) -> None:
+        self.configured_max = count
 
     def deadline_ns(self) -> int:
         return monotonic_ns() + self.timeout_ms * NS_PER_MS

@@ -493,7 +493,9 @@ class HttpConnection(asyncio.Protocol):
             self.transport.write(shared.head(response.status, response.headers, is_last=True) + response.body)
             self._linger()
         else:
-            self._refuse(Unavailable(f"this node has reached its limit of {shared.connections_max} open connections"))
+            limit = shared.connections_max
+            cause = "the open file limit (ulimit -n)" if limit < shared.configured_max else "api.connections_max"
+            self._refuse(Unavailable(f"this node has reached its limit of {limit} open connections; raise {cause}"))
 
     def _refuse(self, error: Rejected) -> None:
         """Reject the request that is arriving, and close the connection. If earlier requests are pending, they may have
