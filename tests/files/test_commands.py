@@ -109,6 +109,15 @@ def test_nothing_is_written_until_the_whole_file_is_validated(commands: Commands
     assert commands.cluster.get(0, "bad/a") == "9"
 
 
+def test_the_first_advice_keeps_all_rows(commands: Commands) -> None:
+    trades = b"side,id\nBUY,1\nBUY,2\nBUY,3\n"
+    _, errors = commands.run("import", "-", "--header", "--check", stdin=trades, status=1)
+    assert errors.index("--key") < errors.index("--last-wins would discard 2 of 3 rows")
+    _, errors = commands.run("import", "-", "--check", stdin=b'{"limit/A": "1", "limit/B": "2"}', status=1)
+    assert "jq -c 'to_entries[]'" in errors
+    assert "--skip-bad" not in errors
+
+
 def test_binary_data_round_trips_as_json_lines_and_as_files(commands: Commands) -> None:
     commands.cluster.request(0, "PUT", "/key/raw/a", b"\xff\x00")
     commands.cluster.request(0, "PUT", "/key/raw/b", "é".encode())

@@ -236,6 +236,8 @@ def _text(fields: dict[str, str], name: str) -> str:
         names = ", ".join(map(shown, islice(fields, _NAMES_SHOWN))) or "none"
         more = ", …" if len(fields) > _NAMES_SHOWN else ""
         advice = "; choose the key with --key" if name == "key" else ""
+        if advice and all(text.startswith('"') for text in fields.values()):  # jq may round numbers.
+            advice = "; if these are the keys, convert the file with `jq -c 'to_entries[]'`; otherwise use --key FIELD"
         raise ValueError(f"there is no field {shown(name)} (available fields: {names}{more}){advice}") from None
     if literal == "null":
         raise ValueError(f"the field {shown(name)} is null, which cannot be imported")

@@ -134,9 +134,13 @@ def _refusal(checked: CheckResult, *, skip_bad: bool) -> str:
     """Return why the import is refused and which options would allow it, or "" if it can proceed."""
     reasons = []
     if (unreadable := checked.faults_all - checked.repeated) and not skip_bad:
-        reasons.append(f"{pluralize(unreadable, 'invalid row')} (leave them out with --skip-bad)")
+        advice = "correct them, or leave them out with --skip-bad" if checked.records else "no row is valid"
+        reasons.append(f"{pluralize(unreadable, 'invalid row')} ({advice})")
     if checked.repeated:
-        advice = "keep the last value with --last-wins, or every row with --number-rows"
+        advice = (
+            "to keep every row, choose unique columns with --key, or add --number-rows; --last-wins would discard"
+            f" {checked.repeated:,} of {checked.records:,} rows"
+        )
         reasons.append(f"{pluralize(checked.repeated, 'repeated key')} ({advice})")
     return f"nothing was written, because there are errors: {' and '.join(reasons)}" if reasons else ""
 
