@@ -174,7 +174,7 @@ def _load(name: str) -> Any:
             try:
                 found = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)
             except ModuleNotFoundError as error:
-                if (error.name or __name__).startswith("vaultdb"):
+                if (error.name or __name__).startswith("vaultdb") or error.name in sys.stdlib_module_names:
                     raise
                 raise ModuleNotFoundError(_missing_package_message(error.name), name=error.name) from None
             return found
