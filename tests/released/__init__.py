@@ -5,6 +5,9 @@ tests.released COMMIT` records the checkout that it runs in and adds such a fold
 A recording is never adapted to a later program. If a release gave a wrong response, the exchange is deleted from its
 file, and the changelog describes the new response.
 
+The large JSON files are stored as differences from the previous release (diffs.py). To read or edit them whole, run
+`python -m tests.released unpack`, and afterwards `python -m tests.released pack`.
+
 To extend the recording of an existing release, run the current recorder on it: copy tests/released, and the modules
 that it imports from tests/documentation, into a checkout of that commit.
 """

@@ -1,4 +1,7 @@
-"""`python -m tests.released NAME [PART ...]` records this checkout as the release NAME: all of it, or some parts."""
+"""`python -m tests.released NAME [PART ...]` records this checkout as the release NAME: all of it, or some parts.
+
+`python -m tests.released unpack` stores all recordings as whole files, and `pack` stores them as diffs again.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ from tests.released import (
     collection_data,
     commands,
     configurations,
+    diffs,
     http_exchanges,
     http_requests,
     pages,
@@ -22,7 +26,18 @@ from tests.released import (
     surface,
 )
 from tests.released.documents import text_of
-from tests.released.releases import COMMANDS, CONFIG_FILES, CONFIGURATION, HERE, HTTP, PAGES, REDIS, SIGNATURES
+from tests.released.releases import (
+    COMMANDS,
+    CONFIG_FILES,
+    CONFIGURATION,
+    HERE,
+    HTTP,
+    PACKED,
+    PAGES,
+    REDIS,
+    SIGNATURES,
+    versions_of,
+)
 from tests.released.worlds import WORLDS
 from vaultdb.api.resp.commands import COMMANDS as COMMANDS_OF_REDIS
 
@@ -99,14 +114,30 @@ def _write(path: Path, document: Any) -> None:
     path.write_text(text_of(document) + "\n", encoding="utf-8")
 
 
-def main(arguments: list[str]) -> None:
-    if not arguments or not PARTS.keys() >= set(arguments[1:]):
-        raise SystemExit(f"{__doc__}\nThe parts are {', '.join(PARTS)}.")
-    release = HERE / arguments[0]
+def _convert_all(convert: Callable[[list[Path]], None]) -> None:
+    for name in PACKED:
+        convert(versions_of(name))
+
+
+def record(release: Path, parts: list[str]) -> None:
+    _convert_all(diffs.unpack)  # The diffs of later releases depend on the files that are replaced.
     release.mkdir(exist_ok=True)
-    for part in arguments[1:] or PARTS:
+    for part in parts or PARTS:
         PARTS[part](release)
         print(f"{part}: recorded in {release}")
+    _convert_all(diffs.pack)
+
+
+def main(arguments: list[str]) -> None:
+    match arguments:
+        case ["pack"]:
+            _convert_all(diffs.pack)
+        case ["unpack"]:
+            _convert_all(diffs.unpack)
+        case [name, *parts] if name not in ("pack", "unpack") and PARTS.keys() >= set(parts):
+            record(HERE / name, parts)
+        case _:
+            raise SystemExit(f"{__doc__}\nThe parts are {', '.join(PARTS)}.")
 
 
 if __name__ == "__main__":

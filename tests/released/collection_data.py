@@ -20,10 +20,10 @@ from tests.api.resp.wire import Request, Wire
 from tests.patient import PatientCluster
 from tests.released import past, state
 from tests.released.documents import text_of
-from tests.released.releases import HERE
+from tests.released.releases import folders_with
 
 COLLECTIONS = "collections.json"
-FOLDERS = sorted(path.parent for path in HERE.glob(f"*/{COLLECTIONS}"))
+FOLDERS = folders_with(COLLECTIONS)
 PREFIXES = ("flushed/", "logged/")
 READS = (
     "LRANGE {}list 0 -1", "LRANGE {}short 0 -1", "LRANGE {}staged 0 -1", "SMEMBERS {}set", "HGETALL {}hash",

@@ -17,12 +17,11 @@ from bench.harness.cluster import LocalCluster
 from tests.processes import wait_until
 from tests.released import state
 from tests.released.documents import Document, text_of
-from tests.released.releases import HERE
+from tests.released.releases import PAST, folders_with
 from vaultdb.files.redis_client import RedisAddress, RedisClient
 from vaultdb.net import tokens
 
-PAST = "past.json"
-FOLDERS = sorted(path.parent for path in HERE.glob(f"*/{PAST}"))
+FOLDERS = folders_with(PAST)
 KEYS = ("limits/a", "limits/b", "limits/renewed", "limits/purged", "locks/eod", "locks/leased")
 _COMPACTED = 410
 SETTINGS = {"storage.history_revisions": "20", "storage.flush_interval_ms": "100"}

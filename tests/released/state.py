@@ -26,6 +26,7 @@ from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from tests.released import formats
 from tests.released.documents import Document
+from tests.released.releases import EXPECTED, read
 from vaultdb import __version__
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import NodeAddress
@@ -33,7 +34,6 @@ from vaultdb.errors import Unavailable
 from vaultdb.versions import NEWEST
 
 NODES = 3
-EXPECTED = "expected.json"
 IDENTITY = "identity.json"
 _UNFLUSHED = {"storage.flush_interval_ms": "3600000"}
 _IDEMPOTENT_WRITE = {"key": "released-once", "method": "PUT", "path": "/key/once", "body": "1"}
@@ -47,7 +47,7 @@ _DAY_MS = 86_400_000
 
 
 def expected(release: Path) -> Document:
-    found: Document = json.loads((release / EXPECTED).read_text(encoding="utf-8"))
+    found: Document = read(release, EXPECTED)
     return found
 
 

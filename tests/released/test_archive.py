@@ -8,12 +8,12 @@ import pytest
 
 from tests.patient import PatientCluster
 from tests.released import past, state
-from tests.released.releases import RELEASES, read
+from tests.released.releases import read, releases_with
 from tests.released.test_data import command
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-ARCHIVED = [release for release in RELEASES if (release / "archive.json").exists()]
+ARCHIVED = releases_with("archive.json")
 
 
 @pytest.mark.parametrize("release", ARCHIVED, ids=lambda release: release.name)

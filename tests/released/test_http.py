@@ -10,12 +10,12 @@ import pytest
 
 from bench.harness.nodes import StandaloneCluster
 from tests.released import http_exchanges, redis_exchanges
-from tests.released.releases import HTTP, NAMES, REDIS, RELEASES, read
+from tests.released.releases import HTTP, NAMES, REDIS, RELEASES, read, releases_with
 from tests.released.worlds import WORLDS
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 of_each_release = pytest.mark.parametrize("release", RELEASES, ids=NAMES)
-WITH_REDIS = [release for release in RELEASES if (release / REDIS).exists()]
+WITH_REDIS = releases_with(REDIS)
 of_each_with_redis = pytest.mark.parametrize("release", WITH_REDIS, ids=[release.name for release in WITH_REDIS])
 
 ONE_NODE = "one node"

@@ -12,7 +12,7 @@ from tests.documentation import tutorial
 from tests.documentation.workplace import Sandbox
 from tests.patient import PatientCluster
 from tests.released import pages
-from tests.released.releases import PAGES, RELEASES, read
+from tests.released.releases import PAGES, read, releases_with
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -20,11 +20,10 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 def distinct_pages(kind: str) -> list[tuple[Path, str]]:
     """Return the recorded pages that have examples of this kind, except those that a later release repeats."""
     found: dict[str, tuple[Path, str]] = {}
-    for release in RELEASES:
-        if (release / PAGES).exists():
-            for page, recorded in read(release, PAGES).items():
-                if examples := [example | {"line": 0} for example in recorded[kind]]:
-                    found[repr(examples)] = release, page
+    for release in releases_with(PAGES):
+        for page, recorded in read(release, PAGES).items():
+            if examples := [example | {"line": 0} for example in recorded[kind]]:
+                found[repr(examples)] = release, page
     return list(found.values())
 
 

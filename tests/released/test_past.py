@@ -9,7 +9,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from tests.released import past, state
 from tests.released.documents import Document
-from tests.released.releases import read
+from tests.released.releases import PAST, read
 from vaultdb.api.http.models.queries import parse_time
 from vaultdb.api.model.history import format_time
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 @pytest.mark.parametrize("folder", past.FOLDERS, ids=lambda folder: folder.name)
 def test_history_queries_are_answered_as_before(folder: Path, tmp_path: Path) -> None:
-    recorded = read(folder, past.PAST)
+    recorded = read(folder, PAST)
     with state.running_on(state.unpack(folder, "past", tmp_path), past.SETTINGS) as cluster:
         assert past.answers(cluster, recorded["revision"]) == recorded["answers"]
         assert cluster.request(1, "GET", "/cluster/version").json["in_use"] == recorded["in_use"]
