@@ -24,6 +24,8 @@ EACH = "<each>"
 ANYTHING = "<anything>"
 _ROLE = "role"
 """A field that is recorded by value rather than by type, because programs compare its text."""
+_SOMETIMES_NULL = frozenset(("elected_after_ms", "last_stall", "lease_ms"))
+"""The fields of a status report that are null or not, depending on timing."""
 _TYPES: dict[str, tuple[type, ...]] = {
     "<integer>": (int,),
     "<number>": (int, float),
@@ -42,7 +44,8 @@ _PAUSE_MS = 100
 def shape_of(value: Any) -> Any:
     """Return `value` with type placeholders in place of all values except roles."""
     if isinstance(value, dict):
-        return {name: field if name == _ROLE and field else shape_of(field) for name, field in value.items()}
+        shape = {name: field if name == _ROLE and field else shape_of(field) for name, field in value.items()}
+        return shape | dict.fromkeys(_SOMETIMES_NULL & shape.keys(), ANYTHING)
     if isinstance(value, list):
         shapes = [shape_of(element) for element in value]
         while len(shapes) > 1:
