@@ -46,10 +46,10 @@ coverage: tools ## list the branches that `test` and `test-long` do not take, in
 # The Debian packages that long tests need, as program:package or file:package. They are installed if the user is root.
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
   redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev npm:npm go:golang-go \
-  javac:default-jdk-headless ping:iputils-ping httpie:httpie
+  javac:default-jdk-headless ping:iputils-ping httpie:httpie python3-config:python3-dev
 RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 spin:spin \
-  curl:curl python3-config:python3-dev
-tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
+  curl:curl
+tools: $(VENV)/typescript/stamp $(VENV)/servers/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
 
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
@@ -71,6 +71,10 @@ $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	touch $@
+
+# pip compiles uWSGI, so it waits for the rule that installs PACKAGES. Without optimization, the build is much quicker.
+$(VENV)/servers/stamp: private export CFLAGS = -O0
+$(VENV)/servers/stamp: | $(VENV)/typescript/stamp
 
 # NautilusTrader and cryptofeed need Python 3.12: the one on the PATH or in pyenv, or else conda-forge's.
 $(VENV)/software/stamp: requirements/software.lock $(VENV)/dev.stamp
@@ -150,6 +154,7 @@ lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml --group extensions -c requirements/run.lock -o requirements/extensions.lock
 	$(COMPILE) --group site -o requirements/site.lock
 	$(COMPILE) --group libraries -o requirements/libraries.lock
+	$(COMPILE) --group servers -c requirements/run.lock -o requirements/servers.lock
 	$(COMPILE) --group software --python-version 3.12 -o requirements/software.lock
 	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements/lowest.lock
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements/lowest-client.lock

@@ -6,6 +6,7 @@ extensions.lock                    a node with the third-party Flask extensions 
 fuzz.lock                          the fuzzer
 site.lock                          the tools that build the website
 libraries.lock                     third-party libraries that are tested against the Redis protocol
+servers.lock                       the web servers and workers that run examples/order_service.py
 software.lock                      third-party programs that run through faults in bench/software
 lowest.lock, lowest-client.lock    the lowest versions that the server and the client allow
 environment.py                     creates and updates `.venv`
