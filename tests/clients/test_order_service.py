@@ -157,9 +157,7 @@ def check_time_limits(cluster: PatientNodes, http: httpx.Client) -> None:
     trader = Trader(http, "/limited")
     trader.trade()
     with cluster.paused(0, 1, 2), ThreadPoolExecutor(2 * WORKERS) as pool:
-        statuses = set(pool.map(lambda _: trader.send(limit_s=2), range(2 * WORKERS)))
-    # A write that shares a request with an interrupted one may raise Undecided before its own limit expires.
-    assert statuses - {503} == {504}
+        assert set(pool.map(lambda _: trader.send(limit_s=2), range(2 * WORKERS))) == {504}
     for quantity in sorted(trader.unknown)[::2]:
         assert trader.send(quantity) in (200, 201)
     trader.trade(lambda: cluster.kill(cluster.leader_of_all()))

@@ -7,6 +7,7 @@ import pytest
 from tests.client.scripted import Cluster, led_by
 from vaultdb.client._core.requests import GetMany, Increment, KeyRange, ListMembers, NodeReply, ScanPage
 from vaultdb.client._core.sending.timeouts import RETRIES_MAX
+from vaultdb.client._core.steps import SleepStep, resume
 from vaultdb.errors import Busy, Forbidden, Undecided, Unknown
 
 WRITE = Increment("n")
@@ -66,6 +67,13 @@ def test_a_refused_retry_leaves_the_outcome_unknown(refusal):
     cluster.faults = [None, *[refusal] * 1_000]
     with pytest.raises(Undecided):
         cluster.write()
+
+
+def test_a_write_that_is_interrupted_between_its_attempts_can_be_resumed():
+    cluster = TimedCluster(0.002)
+    next(steps := cluster.executor.write(WRITE, 30))
+    assert type(steps.throw(Unknown("the node did not respond in time"))) is SleepStep
+    assert resume(steps, cluster, Unknown("the thread was interrupted")).result == "result"
 
 
 def test_a_distant_cluster_gets_no_further_requests():

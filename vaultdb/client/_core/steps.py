@@ -8,11 +8,12 @@ so both clients share one implementation, and tests can run it without I/O.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
 from vaultdb.client._core.sending.nodes import NodePort
-from vaultdb.errors import VaultError
+from vaultdb.errors import Unknown, VaultError
 from vaultdb.runtime.interrupts import raise_if_foreign
 
 
@@ -125,6 +126,12 @@ class AwaitStep(NamedTuple):
 Step = SendStep | SleepStep | WaitStep | ReceiveStep | SpawnStep | AwaitStep
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
+
+
+def resumable(step: SleepStep | SpawnStep) -> Steps[None]:
+    """Execute a step that sends nothing. If it is interrupted, and another thread calls `resume`, it counts as done."""
+    with suppress(Unknown):
+        yield step
 
 
 def run(steps: Steps[T], transport: Transport) -> T:

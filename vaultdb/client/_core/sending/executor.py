@@ -56,7 +56,7 @@ from vaultdb.client._core.sending.ports import PortSelector
 from vaultdb.client._core.sending.read_routing import ReadRouter
 from vaultdb.client._core.sending.sessions import Claim, SessionPool
 from vaultdb.client._core.sending.timeouts import AdaptiveTimeout
-from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
+from vaultdb.client._core.steps import SleepStep, Steps, WaitStep, resumable
 from vaultdb.errors import (
     BadRequest,
     Busy,
@@ -282,7 +282,7 @@ class RequestExecutor:
             while (write_id := sessions.claim_fence(session, lowest, claim)) is None:
                 if (pause_s := budget.backoff_s()) is None or is_inside_call():
                     raise Unavailable(message)
-                yield SleepStep(pause_s)
+                yield from resumable(SleepStep(pause_s))
             yield from self._send_with_retries(KeepSession(session), write_id, budget)
             sessions.executed(write_id)
         except SessionNotFound:
@@ -386,7 +386,7 @@ class RequestExecutor:
                 return answer
             finally:
                 node.in_flight.discard(budget)
-            yield SleepStep(pause_s)
+            yield from resumable(SleepStep(pause_s))
             started_ns = now_ns()
 
     def _policy(self, request: Any, write_id: WriteId | None) -> tuple[int, AdaptiveTimeout | None]:

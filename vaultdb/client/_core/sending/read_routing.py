@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 
 from vaultdb.client._core.requests import CheckHealth, Get, GetMany, MemberList, ReadRequest, Request, ScanPage
 from vaultdb.client._core.sending.nodes import NodeEndpoint, NodeSelector
-from vaultdb.client._core.steps import SendStep, SpawnStep, Steps
+from vaultdb.client._core.steps import SendStep, SpawnStep, Steps, resumable
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US
 
@@ -80,7 +80,7 @@ class ReadRouter:
         self._avoid(set(self._shuffled).difference(candidates))
         if self._has_leases and len(self._shuffled) > 1 and self._now_ns() >= self._next_survey_ns:
             self._next_survey_ns = self._now_ns() + SURVEY_INTERVAL_NS
-            yield SpawnStep(self._survey(candidates))
+            yield from resumable(SpawnStep(self._survey(candidates)))
 
     def answered(self, node: NodeEndpoint, request: Request, started_ns: int) -> None:
         """Record that a node has answered a request. After several slow reads in a row, the client stops preferring
