@@ -24,15 +24,27 @@ _SOCKET_TIMEOUT = r"(.*The \w+ operation )?timed out"
 
 
 def raise_if_foreign(error: BaseException) -> None:
-    """Raise a caught exception again if it comes from a signal handler, or from a timeout of gevent or eventlet.
-    If such an exception has been converted to a VaultError, raise the original.
-    """
-    if isinstance(error, VaultError) and error.__cause__ is not None:
-        raise_if_foreign(error.__cause__)
-    trace = error.__traceback__
-    while trace is not None and (trace := trace.tb_next) is not None:
-        if _is_handler(trace.tb_frame) or (trace.tb_next is None and _is_thrown(trace.tb_frame, error)):
-            raise error
+    """Raise a caught exception again if it is foreign. If a VaultError was made from a foreign one, raise that."""
+    chain = [error]
+    while isinstance(chain[-1], VaultError) and (cause := chain[-1].__cause__) is not None and cause not in chain:
+        chain.append(cause)
+    for one in filter(is_foreign, chain):
+        raise one
+
+
+def is_foreign(error: BaseException) -> bool:
+    """Return whether a caught exception comes from a signal handler, or from a timeout of gevent or eventlet."""
+    return any(map(_is_handler, _frames(error))) or is_thrown(error)
+
+
+def is_thrown(error: BaseException) -> bool:
+    """Return whether an exception was thrown into a waiting greenlet, by anything but the socket that it waits for."""
+    if isinstance(error, OSError) and (error.errno or re.fullmatch(_SOCKET_TIMEOUT, str(error))):
+        return False
+    origin = [frame.f_code for frame in _frames(error)[-1:]]
+    return any(
+        code.co_name.endswith("switch") and re.search(r"\b(gevent|eventlet)/", code.co_filename) for code in origin
+    )
 
 
 def is_inside_call() -> bool:
@@ -52,6 +64,8 @@ def is_inside_call() -> bool:
 
 def _is_handler(frame: FrameType) -> bool:
     """A handler has the interrupted frame as an argument. If it has deleted that, it is found by its registration."""
+    if frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS:
+        return False
     names, rest, _, values = inspect.getargvalues(frame)
     if any(name not in values for name in (*names, rest) if name):
         return any(getattr(signal.getsignal(one), "__code__", None) is frame.f_code for one in signal.valid_signals())
@@ -59,9 +73,9 @@ def _is_handler(frame: FrameType) -> bool:
     return frame.f_back is not None and any(one is frame.f_back for one in (*map(values.get, names), *others))
 
 
-def _is_thrown(origin: FrameType, error: BaseException) -> bool:
-    """Return whether an exception was thrown into a waiting greenlet, by anything but the socket that it waits for."""
-    code = origin.f_code
-    if not code.co_name.endswith("switch") or not re.search(r"\b(gevent|eventlet)/", code.co_filename):
-        return False
-    return not (isinstance(error, OSError) and (error.errno or re.fullmatch(_SOCKET_TIMEOUT, str(error))))
+def _frames(error: BaseException) -> list[FrameType]:
+    """Return the frames that an exception has left."""
+    frames, trace = [], error.__traceback__
+    while trace is not None and (trace := trace.tb_next) is not None:
+        frames.append(trace.tb_frame)
+    return frames

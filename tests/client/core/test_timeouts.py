@@ -50,7 +50,7 @@ def test_the_same_request_soon_goes_to_another_node(call):
     cluster = TimedCluster(0.002)
     cluster.faults = [None, None]
     call(cluster)
-    assert cluster.timeouts_s == [0.2, 0.4, 4]
+    assert cluster.timeouts_s == [0.2, 0.4, 1]
     assert len({node for node, *_ in cluster.requests}) == 3
     assert all(one[1:] == cluster.requests[0][1:] for one in cluster.requests)
 

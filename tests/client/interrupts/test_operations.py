@@ -30,7 +30,7 @@ from vaultdb.client import BYTES, JSON, Lease
 from vaultdb.client._core.reading import ranges
 from vaultdb.client._core.revisions import history
 from vaultdb.client._core.sending import executor
-from vaultdb.errors import BadRequest, Undecided, VaultError
+from vaultdb.errors import BadRequest, PreconditionFailed, Undecided, VaultError
 
 pytestmark = [pytest.mark.system, pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")]
 
@@ -57,6 +57,9 @@ class Interrupt(BaseException):
     """Stands for KeyboardInterrupt and gevent.Timeout."""
 
 
+_ERROR_TYPES = [Interrupt, TimeoutError]
+
+
 class Trial:
     """One run of a scenario. As a context manager, it interrupts the block, and expects the exception from it."""
 
@@ -67,12 +70,12 @@ class Trial:
         self.injector = (Cancellations if program.fault == "cancel" else Signals)(point, self._act)
         self.handler_calls, self.released = [], []
         self._program = program
-        self._error_type = random.Random(self.key).choice([Interrupt, TimeoutError])
+        self._error_type = random.Random(self.key).choice(_ERROR_TYPES)
         self._expected = {"raise": self._error_type, "cancel": asyncio.CancelledError, "call": None}[program.fault]
 
     def _act(self):
         if self._expected:
-            raise self._expected
+            raise self._expected("interrupted")
         client, key = self._program.client, "handled/" + self.key
         client.transact(lambda tx: tx.put(key, (tx.get(key) or 0) + 1))
         assert (self.other.get(key), client.increment(key)) == (1, 2)
@@ -228,6 +231,16 @@ def shared_batch(trial, client, key):
     for name, other in zip("ab", others, strict=True):
         assert isinstance(other.exception(), Undecided | None)
         assert client.increment(key + name) in ((1, 2) if other.exception() else (2,))
+
+
+@pytest.mark.long
+def test_the_error_of_a_handlers_own_call_does_not_reach_other_threads(own_address, monkeypatch):
+    with closing(Program(own_address, Client, "raise", False, monkeypatch)) as program:
+        program.client.put("warm", 1)
+        points = program.run(shared_batch, None).points
+        monkeypatch.setattr(f"{__name__}._ERROR_TYPES", [PreconditionFailed])
+        late = [one for one in points if one[0] in ("BlockingConnection.receive", "ReadRouter.answered")]
+        assert any([program.run(shared_batch, point).has_acted for point in late])  # noqa: C419
 
 
 async def shared_batch_of_tasks(trial, client, key):

@@ -31,6 +31,7 @@ from vaultdb.client._core.sending.order import ThreadTicket
 from vaultdb.client._core.steps import Transport, resume, run
 from vaultdb.errors import Undecided, Unknown, VaultError
 from vaultdb.runtime import clock
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 _GRACE_S = 1.0
 """A queued call gives up after twice its timeout plus this time. It waits that long only if the thread that was sending
@@ -69,6 +70,7 @@ class _RunningBatch:
                     None if is_new else Unknown("the thread that was sending this call was interrupted"),
                 )
             except VaultError as error:
+                raise_if_foreign(error)
                 self._results = [_undecided(error) for _ in self.calls]
         queue.order.finish(self.calls)
         for call, one in zip(self.calls, self._results, strict=True):

@@ -27,7 +27,7 @@ from vaultdb.errors import Compacted, Unauthorized, Unavailable, Unknown, VaultE
 from vaultdb.net import hosts
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
-from vaultdb.runtime.interrupts import raise_if_foreign
+from vaultdb.runtime.interrupts import is_thrown, raise_if_foreign
 
 if TYPE_CHECKING:
     from vaultdb.net.tls import Trust  # imported only if TLS is used
@@ -285,8 +285,8 @@ class BlockingConnectionPool:
         except ReadTimeout:
             return ()
         except BaseException as error:
-            if not isinstance(error, Compacted):  # An interrupt may have lost data, so the watch has to reconnect.
-                stream.close()
+            if not isinstance(error, Compacted) and not is_thrown(error):
+                stream.close()  # A signal may have lost data, so the watch has to reconnect.
             if isinstance(error, Unknown):
                 raise Unavailable(str(error)) from error
             raise

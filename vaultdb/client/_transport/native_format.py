@@ -130,7 +130,11 @@ def _operation(one: Operation) -> Words:
 
 
 def _options(**options: Any) -> Iterator[str]:
-    return chain.from_iterable((name.upper(), str(value)) for name, value in options.items() if value is not None)
+    return chain.from_iterable(
+        (name.upper(), value if isinstance(value, str) else str(value))
+        for name, value in options.items()
+        if value is not None
+    )
 
 
 def _single_command(one: Operation) -> Words:

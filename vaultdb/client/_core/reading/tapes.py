@@ -14,6 +14,7 @@ from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import Delete, KeyRange, ScanPage, WatchRequest
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import Compacted, Conflict, CursorExpired, Incomplete, TooLarge, VaultError
+from vaultdb.runtime.interrupts import is_foreign
 
 _SCAN_KEYS = 1_000
 """The number of entries that are read ahead, or deleted in one transaction."""
@@ -167,10 +168,9 @@ class TapeReader:
                 yield from self._watch(self._watcher, wait_s)
         except (CursorExpired, Compacted):
             self.close()
-        except (VaultError, GeneratorExit):
-            raise
-        except BaseException:  # An interrupt may have lost entries that the scan or the watch has already passed.
-            self.close()
+        except BaseException as error:  # An interrupt may have lost entries that the scan or the watch has passed.
+            if not isinstance(error, VaultError | GeneratorExit) or is_foreign(error):
+                self.close()
             raise
 
     def close(self) -> None:

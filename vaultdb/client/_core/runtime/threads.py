@@ -7,7 +7,6 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from queue import Empty, SimpleQueue
 from typing import Any
 
 from vaultdb.runtime.interrupts import raise_if_foreign
@@ -16,20 +15,21 @@ _WAIT_S_MAX = threading.TIMEOUT_MAX / 2
 
 
 class ThreadEvent:
-    """An event for which one thread waits. Setting it takes no lock, so a finalizer may do that too."""
+    """An event for which one thread waits. Setting it never blocks, so a finalizer may do that too."""
 
     def __init__(self) -> None:
         self.is_set = False
-        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._lock = threading.Lock()  # gevent may have replaced this class since this module was imported.
+        self._lock.acquire()
 
     def set(self) -> None:
-        self.is_set = True
-        self._wakeups.put(None)
+        was_set, self.is_set = self.is_set, True
+        if not was_set:
+            self._lock.release()
 
     def wait(self, timeout_s: float = _WAIT_S_MAX) -> None:
         if not self.is_set:
-            with suppress(Empty):
-                self._wakeups.get(timeout=min(timeout_s, _WAIT_S_MAX))
+            self._lock.acquire(timeout=min(timeout_s, _WAIT_S_MAX))
 
 
 def start_thread(target: Callable[[], object], name: str) -> bool:

@@ -28,6 +28,7 @@ from vaultdb.errors import (
     VaultError,
 )
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 _TRIAL_TRANSACTIONS = 4
 _TRIAL_INTERVAL_S = 60
@@ -89,6 +90,7 @@ class BatchSender:
         try:
             yield from self._send_until(len(self._batch.operations))
         except VaultError as error:
+            raise_if_foreign(error)
             if not self._results or (isinstance(error, SessionNotFound) and not may_have_written(self._results)):
                 raise
             if type(error) is Unknown:  # The sending thread was interrupted.
@@ -106,6 +108,7 @@ class BatchSender:
             try:
                 yield from self._send_part(start, end)
             except VaultError as error:
+                raise_if_foreign(error)
                 if error.retry_after_s is not None or isinstance(error, Unknown | SessionNotFound):
                     raise
                 boundaries = [one for one in self._batch.boundaries if start < one < end]

@@ -20,6 +20,7 @@ from vaultdb.client._core.requests import (
     TRANSACTIONS,
     Batch,
     CloseSession,
+    DeleteRange,
     Get,
     GetMany,
     KeepLease,
@@ -72,7 +73,7 @@ from vaultdb.errors import (
 )
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
-from vaultdb.runtime.interrupts import is_inside_call
+from vaultdb.runtime.interrupts import is_inside_call, raise_if_foreign
 
 BACKOFF_S_MIN = 0.01
 BACKOFF_S_MAX = 0.5
@@ -223,6 +224,7 @@ class RequestExecutor:
                         claim.undecided = None
                     return answer
             except Rejected as error:
+                raise_if_foreign(error)
                 claim.undecided = None
                 if not isinstance(error, SessionNotFound) or claim.id is None:
                     raise
@@ -338,22 +340,24 @@ class RequestExecutor:
                 raise node_error or Unavailable("no node accepted the write before the timeout")
             order = router.order(request, started_ns)
             node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
-            share = 1.0 if adaptive is None else adaptive.share
-            timeout_s = budget.timeout_s(started_ns, share)
+            early_s = 0.0
+            if adaptive is not None and len(node.in_flight) + 1 <= adaptive.retries:
+                early_s = budget.early_timeout_s(started_ns, adaptive.share)
             try:
                 node.in_flight.add(budget)
-                answer = yield from self.ports.send(node, request, write_id, timeout_s)
+                answer = yield from self.ports.send(node, request, write_id, early_s or budget.timeout_s(started_ns))
                 if type(request) is Batch:
                     answer = final_results(request, answer, unknown)
             except VaultError as error:
+                raise_if_foreign(error)
                 if unknown is not None and write_id is not None and _ignores_earlier_attempts(error):
                     raise undecided(unknown, error) from error
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
                 waited_ns = now_ns() - started_ns
-                if adaptive is not None and share < 1 and waited_ns > 0.9 * timeout_s * clock.NS_PER_S:
-                    adaptive.expired()
-                    waited_ns = int(waited_ns / share)  # The node is avoided for as long as after a full timeout.
+                if adaptive is not None and early_s and waited_ns > 0.9 * early_s * clock.NS_PER_S:
+                    adaptive.retries -= 1  # The node is avoided for as long as after a full timeout.
+                    waited_ns = int(ATTEMPT_TIMEOUT_S_MIN * clock.NS_PER_S)
                 self.nodes.failed(node, now_ns(), now_ns() - waited_ns)
                 router.failed(node, request)
                 if node.rank < 0:
@@ -395,7 +399,7 @@ class RequestExecutor:
         """
         kind, has_choice = type(request), len(self.nodes.all) > 1
         if write_id is not None:
-            return _NODE_WRITES_MAX, self._write_timeout if has_choice else None
+            return _NODE_WRITES_MAX, self._write_timeout if has_choice and kind is not DeleteRange else None
         is_get = kind is GetMany or kind is Get
         is_spread = (is_get or kind is ScanPage) and request.level != LINEARIZABLE
         return 1 if is_spread else _NODE_READS_MAX, self._get_timeout if is_get and has_choice else None
@@ -448,7 +452,16 @@ def _reserve_s(node_error: VaultError | None) -> float:
 class RetryBudget:
     """Tracks the deadline of one call, and the growing timeouts and backoffs of its attempts."""
 
-    __slots__ = ("_attempt_s", "_backoff_s", "_executor", "_started_ns", "deadline_ns", "is_wanted", "node")
+    __slots__ = (
+        "_attempt_s",
+        "_backoff_s",
+        "_early_attempts",
+        "_executor",
+        "_started_ns",
+        "deadline_ns",
+        "is_wanted",
+        "node",
+    )
 
     def __init__(
         self, executor: RequestExecutor, timeout_s: float, is_wanted: Callable[[], bool] | None = None
@@ -462,16 +475,22 @@ class RetryBudget:
         self.deadline_ns = self._started_ns + int(timeout_s * clock.NS_PER_S)
         self._attempt_s = ATTEMPT_TIMEOUT_S_MIN
         self._backoff_s = BACKOFF_S_MIN
+        self._early_attempts = 0
 
-    def timeout_s(self, now_ns: int, share: float = 1.0) -> float:
-        """Return the timeout for the next attempt. The first two get only `share` of the usual time, unless that would
-        leave too little for a retry.
-        """
+    def timeout_s(self, now_ns: int) -> float:
+        """Return the timeout for the next attempt."""
         left_s = (self.deadline_ns - now_ns) / clock.NS_PER_S
         timeout_s, self._attempt_s = self._attempt_s, min(2 * self._attempt_s, ATTEMPT_TIMEOUT_S_MAX)
-        if timeout_s <= 2 * ATTEMPT_TIMEOUT_S_MIN and left_s > 4 * share * timeout_s:
-            return share * timeout_s
         return max(min(timeout_s, left_s), _TIMEOUT_S_MIN)
+
+    def early_timeout_s(self, now_ns: int, share: float) -> float:
+        """Return a shorter timeout for the first two attempts: `share` of the usual one, and then twice that. Return 0
+        for later attempts, and if too little time would be left for a retry.
+        """
+        self._early_attempts += 1
+        timeout_s = self._early_attempts * share * ATTEMPT_TIMEOUT_S_MIN
+        has_time = self.deadline_ns - now_ns > 4 * timeout_s * clock.NS_PER_S
+        return timeout_s if has_time and self._early_attempts <= 2 and timeout_s < ATTEMPT_TIMEOUT_S_MIN else 0.0
 
     def use_longest_attempts(self) -> None:
         """Give each further attempt enough time for the node's own timeout to expire."""

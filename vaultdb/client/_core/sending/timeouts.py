@@ -21,16 +21,12 @@ class AdaptiveTimeout:
         self.share = 1.0
         """The part of its usual timeout that an attempt gets."""
         self._latency_ns = float(_SLOW_NS)
-        self._retries = float(RETRIES_MAX)
+        self.retries = float(RETRIES_MAX)
+        """How many more attempts may time out early."""
 
     def answered(self, latency_ns: int) -> None:
         self._latency_ns += (latency_ns - self._latency_ns) * _WEIGHT
-        if self._retries < RETRIES_MAX:
-            self._retries += _RETRIES_PER_REPLY
+        if self.retries < RETRIES_MAX:
+            self.retries += _RETRIES_PER_REPLY
         share = self._latency_ns / _SLOW_NS
-        self.share = 1.0 if share > 1.0 or self._retries < 1 else share if share > _SHARE_MIN else _SHARE_MIN
-
-    def expired(self) -> None:
-        self._retries -= 1
-        if self._retries < 1:
-            self.share = 1.0
+        self.share = 1.0 if share > 1.0 else share if share > _SHARE_MIN else _SHARE_MIN
