@@ -141,6 +141,7 @@ class Trader:
         pytest.param(UWSGI, id="uwsgi"),
         pytest.param(f"{GUNICORN} --preload", id="gunicorn", marks=pytest.mark.release),
         pytest.param(f"{GUNICORN} --worker-class gevent", id="gevent", marks=pytest.mark.release),
+        pytest.param(f"{GUNICORN} --preload --worker-class gevent", id="late-gevent", marks=pytest.mark.release),
     ],
 )
 def test_each_order_is_booked_once_although_the_leader_is_killed(cluster: PatientNodes, server: str) -> None:

@@ -189,14 +189,18 @@ def own_address():
 
 
 @pytest.fixture
-def sweep(own_address, monkeypatch):
+def sweep(request, monkeypatch):
+    """Runs the trials of a scenario, over HTTP on an in-memory node, or on the Redis port of a real one."""
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MIN", PATIENCE_S)
     monkeypatch.setattr(ranges, "_page_limit", lambda remaining: min(remaining or 2, 2))
     monkeypatch.setattr(history, "_PAGE_ROWS", 2)
 
     def sweep(scenario, kind, fault, is_native, *, is_complete):
+        address = (
+            request.getfixturevalue("own_address") if is_native else request.getfixturevalue("memory_node").address
+        )
         before, tried = set(threading.enumerate()), _tried.setdefault((kind, fault, is_native), set())
-        with closing(Program(own_address, kind, fault, is_native, monkeypatch)) as program:
+        with closing(Program(address, kind, fault, is_native, monkeypatch)) as program:
             program.other.delete_range(everything=True)
             program.run(scenario, None)  # This connects, and loads modules.
             points = program.run(scenario, None).points
@@ -275,7 +279,7 @@ def test_every_public_operation_has_a_scenario():
 @pytest.mark.long
 @pytest.mark.parametrize(("scenario", "kind", "fault"), CASES)
 def test_a_sample_of_the_points(sweep, request, scenario, kind, fault):
-    sweep(scenario, kind, fault, random.Random(request.node.name).random() < 0.5, is_complete=False)
+    sweep(scenario, kind, fault, random.Random(request.node.name).random() < 0.25, is_complete=False)
 
 
 @pytest.mark.long
