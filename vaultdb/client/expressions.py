@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 from decimal import Decimal
+from enum import Enum
 from numbers import Number
 from typing import Any
 
@@ -78,7 +79,7 @@ class Key:
         """`codec` replaces the client's codec for the values that are put, read and compared through this object."""
         self._name = key_of(name)
         if codec is not None:
-            self._name = NameWithCodec(name)
+            self._name = NameWithCodec(self._name)
             self._name.codec = codec_of(codec)
 
     @property
@@ -125,11 +126,12 @@ class Key:
         """Increment the key. If the sum would be outside `min` to `max`, the whole transaction fails with
         OutOfRange.
         """
-        return increment_of(self._name, by, min, max, _log)
+        return increment_of(self._name, by, min, max, _log)._replace(key=self._name)
 
     def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
         """Append `value` to the tape (a sequence of numbered keys) whose prefix is this key."""
-        return Append(prefix_of(self._name), _copied(value), ttl_ms_of(ttl_s))
+        prefix_of(self._name)
+        return Append(self._name, _copied(value), ttl_ms_of(ttl_s))
 
     def last_number(self) -> Operation:
         """Read the number of the last entry appended to the tape (a sequence of numbered keys) whose prefix is this
@@ -159,7 +161,9 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
         if reads_decimal_text(codec):
             # Every number sorts between "*" and ":", and the server stops at the first comparison that is false.
             guards = [Comparison(name, what, ">", b"*"), Comparison(name, what, "<", b":")]
-            numeric = comparison._replace(what="number", operand=str(operand))
+            numeric = comparison._replace(
+                what="number", operand=str(operand.value if isinstance(operand, Enum) else operand)
+            )
             return [*guards, numeric] if relation == "=" and codec is not DECIMAL else [numeric]
         if is_ordering and not preserves_order(codec):
             raise BadRequest(
@@ -180,7 +184,8 @@ def ttl_ms_of(ttl_s: float | None) -> int | None:
 
 def lease_of(lease: Any) -> str | None:
     """Return the id of a lease that is given as a string or as an object with an `id` attribute. Raises BadRequest."""
-    name = getattr(lease, "id", lease)
-    if name is None or isinstance(name, str):
-        return name
+    if (name := getattr(lease, "id", lease)) is None:
+        return None
+    if isinstance(name, str):
+        return str.__str__(name)
     raise BadRequest(f"lease must be the result of `with client.lease()`, or a lease id string, not {lease!r}")

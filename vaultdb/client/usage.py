@@ -9,9 +9,8 @@ from dataclasses import dataclass, fields
 from typing import Any, Literal
 
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import HistoryRequest, Read, integer_of, read_of
+from vaultdb.client._core.requests import HistoryRequest, Read, integer_of, read_of, text_of
 from vaultdb.client._core.steps import Steps
-from vaultdb.errors import BadRequest
 
 Accuracy = Literal["exact", "estimate", "at_least"]
 """How accurate a count or size is. With "at_least" it is a lower bound, because the node is still sampling its keys."""
@@ -63,9 +62,7 @@ class DiskUsage:
 
 
 def read_usage(calls: ClientCalls[Any], prefix: str, separator: str, limit: int, read: Read | None) -> Steps[Usage]:
-    for name, text in ("prefix", prefix), ("separator", separator):
-        if not isinstance(text, str):
-            raise BadRequest(f"the {name} must be a str, not {type(text).__name__}")
+    prefix, separator = text_of("the prefix", prefix), text_of("the separator", separator)
     limit = integer_of("limit must be a positive integer", limit, least=1)
     query: dict[str, str | int] = {"prefix": prefix, "separator": separator, "limit": limit}
     level = calls.executor.level(calls.read_level if read is None else read_of(read))

@@ -37,6 +37,7 @@ from vaultdb.client._core.requests import (
     TxnReply,
     WatchRequest,
     WriteRequest,
+    boundary_of,
     increment_of,
     integer_of,
     key_of,
@@ -85,7 +86,7 @@ class ClientCalls(Generic[V]):
     def encode(self, value: V) -> bytes:
         """Encode a value with the codec. Raises BadRequest or TooLarge."""
         codec = self.codec
-        if codec is BYTES and isinstance(value, bytes) and len(value) <= limits.VALUE_BYTES_MAX:
+        if codec is BYTES and type(value) is bytes and len(value) <= limits.VALUE_BYTES_MAX:
             return value
         try:
             encoded = value_of(codec.encode(value))
@@ -232,8 +233,9 @@ class ClientCalls(Generic[V]):
         return self._txn(Txn(encoded, self._operations(then), self._operations(otherwise)), once)
 
     def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
+        plain = Txn(*map(_without_codecs, (request.compare, request.then, request.otherwise)))
         try:
-            answer = yield from self.write(request, once=once)
+            answer = yield from self.write(plain, once=once)
         except NotANumber as error:  # A document or a word differs from every number, as a comparison of bytes shows.
             for at, (key, what, relation, number) in enumerate(request.compare):
                 is_cause = error.about.get("operation") == f"compare[{at}]" and (what, relation) == ("number", "!=")
@@ -307,7 +309,7 @@ class ClientCalls(Generic[V]):
     ) -> Paginator:
         if limit is not None:
             limit = integer_of("limit must be a positive integer", limit, least=1)
-        page = ScanPage(span, self._level(read), limit, reverse, keys_only, at=at)
+        page = ScanPage(span, self._level(read), limit, bool(reverse), bool(keys_only), at=at)
         return Paginator(self.executor, page, self.timeout_s)
 
     def row(self, pages: Paginator, key: str, value: bytes, revision: int) -> Entry[V]:
@@ -323,7 +325,7 @@ class ClientCalls(Generic[V]):
         span = span if key is None else KeyRange.of_key(key_of(key))
         if from_revision is not None:
             from_revision = integer_of("from_revision must be a revision number", from_revision)
-        return ResumingWatcher(self.executor, WatchRequest(span, from_revision, conflate), self.timeout_s)
+        return ResumingWatcher(self.executor, WatchRequest(span, from_revision, bool(conflate)), self.timeout_s)
 
     def event(self, result: RawEvent) -> Event[V]:
         """Decode a watch event. Keys whose values cannot be decoded go into its `unreadable`."""
@@ -344,6 +346,10 @@ class ClientCalls(Generic[V]):
         return self.executor.level(self.read_level if read is None else read_of(read))
 
 
+def _without_codecs(parts: Sequence[Any]) -> list[Any]:
+    return [one if type(one.key) is str else one._replace(key=key_of(one.key)) for one in parts]
+
+
 def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:
     return Entry(key, None if found.value is None else decode(key, found.value), found.revision)
 
@@ -361,9 +367,8 @@ ALL_KEYS = KeyRange("")
 
 def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
     """Validate the range arguments of a call, and return the range. Raises BadRequest."""
-    for bound in (prefix, start, end):
-        if bound:
-            key_of(bound)
+    given = {"the prefix": prefix, "the start": start, "the end": end}
+    prefix, start, end = ("" if bound is None else boundary_of(what, bound) for what, bound in given.items())
     if prefix and (start or end):
         for bound in (start, end):
             if bound and not bound.startswith(prefix):
@@ -376,7 +381,7 @@ def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
         if end and start >= end:
             raise BadRequest(f"the range is empty: its start {start!r} is not before its end {end!r}")
         return KeyRange(None, start, end)
-    return KeyRange(prefix or "")
+    return KeyRange(prefix)
 
 
 def _end_of_prefix(prefix: str) -> str:

@@ -2,17 +2,19 @@
 does no I/O.
 
 Values are bytes here. Arguments that no node would accept are rejected before anything is sent, with an error that
-names the argument.
+names the argument. All others are converted to plain types, because the two wire formats would treat a subclass, such
+as an enum, differently.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
-from numbers import Real
+from numbers import Integral, Real
 from operator import index
 from types import MappingProxyType
-from typing import Any, Literal, NamedTuple, SupportsIndex
+from typing import Any, Final, Literal, NamedTuple, SupportsIndex
 
 from vaultdb import decimals, limits
 from vaultdb.client._core.runtime.retry_log import RetryLog
@@ -30,7 +32,7 @@ Read = Literal["linearizable", "session", "stale"] | Bounded
 client wrote or saw, on any node.
 """
 
-LEVELS = ("linearizable", "session", "stale")
+LEVELS: Final = ("linearizable", "session", "stale")
 
 
 class ReadLevel(NamedTuple):
@@ -406,10 +408,30 @@ class RawEvent(NamedTuple):
 # Validation of arguments.
 
 
+def text_of(what: str, given: object) -> str:
+    """Validate a string, and return it as a plain str. Raises BadRequest."""
+    if not isinstance(given, str):
+        raise BadRequest(f"{what} must be a str, not {type(given).__name__}: {str(given)[:60]}")
+    return str.__str__(given)  # For a member of an enum, `str` would return the name instead of the value.
+
+
+def formatted(given: Any) -> str:
+    """Format any object, so that "7", b"7", 7 and 7.0 give the same text. This decides the key of a lock, so clients
+    that format a name differently do not exclude each other.
+    """
+    with suppress(TypeError, ValueError, OverflowError):
+        if isinstance(given, bytes | bytearray | memoryview):
+            given = bytes(given)
+            return str(given, "utf-8")
+        if isinstance(given, Real | Decimal) and not isinstance(given, bool) and given == int(given):
+            return str(int(given))
+    return str.__str__(given if isinstance(given, str) else format(given))
+
+
 def key_of(key: object) -> str:
     """Validate and return a key. Raises BadRequest or TooLarge."""
-    if not isinstance(key, str):
-        raise BadRequest(f"a key must be a str, not {type(key).__name__}: {str(key)[:60]}")
+    if type(key) is not str:
+        key = text_of("a key", key)
     if not key:
         raise BadRequest("a key must not be empty")
     if len(key) > limits.KEY_BYTES_MAX // 4 and len(key.encode(errors="replace")) > limits.KEY_BYTES_MAX:
@@ -422,6 +444,11 @@ def key_of(key: object) -> str:
                 f"the key {key[:60]!a} is not valid UTF-8; only Redis clients can address such a key"
             ) from error
     return key
+
+
+def boundary_of(what: str, given: object) -> str:
+    """Validate and return the prefix, start or end of a range, which may be empty. Raises BadRequest or TooLarge."""
+    return text_of(what, given) and key_of(given)
 
 
 def prefix_of(prefix: object) -> str:
@@ -440,12 +467,10 @@ def keys_of(keys: Iterable[object]) -> list[str]:
         raise BadRequest(
             f"expected a list or another collection of keys, not a single {type(keys).__name__}: {keys[:60]!r}"
         )
-    found = list(keys)
-    try:  # fast path: check all keys at once
-        if "".join(found).isascii() and min(map(len, found)) and max(map(len, found)) <= limits.KEY_BYTES_MAX:  # type: ignore[arg-type]
-            return found  # type: ignore[return-value]
-    except (TypeError, ValueError):
-        pass  # the slow path finds the invalid key
+    found: list[Any] = list(keys)
+    is_plain = {*map(type, found)} == {str} and "".join(found).isascii()
+    if is_plain and all(found) and max(map(len, found)) <= limits.KEY_BYTES_MAX:
+        return found
     return [key_of(key) for key in found]
 
 
@@ -453,9 +478,9 @@ def value_of(value: object) -> bytes:
     """Check the bytes that a codec returned. Raises BadRequest or TooLarge."""
     if not isinstance(value, bytes | bytearray | memoryview):
         raise BadRequest(f"a codec's `encode` must return bytes, not {type(value).__name__}")
-    if len(value) > limits.VALUE_BYTES_MAX:
+    if len(value := bytes(value)) > limits.VALUE_BYTES_MAX:
         raise TooLarge(f"the value is {len(value)} bytes long; the limit is {limits.VALUE_BYTES_MAX}")
-    return bytes(value)
+    return value
 
 
 class _Unbounded:
@@ -491,7 +516,7 @@ def increment_of(key: object, by: Any, min: Any, max: Any, log: RetryLog) -> Inc
 
 
 def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:
-    number = given if isinstance(given, Decimal) else Decimal(index(given))
+    number = Decimal(given if isinstance(given, Decimal) else index(given))
     if decimals.fixed_point(number) is None:
         wanted = f"at most {decimals.BYTES_MAX} characters long without an exponent" if number.is_finite() else "finite"
         raise BadRequest(f"cannot use {number!s:.60} in an increment: the number must be {wanted}")
@@ -515,7 +540,12 @@ def seconds_of(what: str, seconds: object, *, least: str = "positive") -> float:
     """Validate and return a number of seconds, which may have a NumPy type. Zero is rejected if `least` is "positive",
     and accepted if it is "non-negative". Raises BadRequest.
     """
-    number = seconds if isinstance(seconds, int | float) else float(seconds) if isinstance(seconds, Real) else -1
+    if type(seconds) is int or type(seconds) is float:
+        number = seconds
+    elif isinstance(seconds, Integral):  # NumPy's durations are Integral in any unit, but have no `__index__`.
+        number = integer_of(f"{what} must be a {least} number of seconds", seconds)
+    else:
+        number = float(seconds) if isinstance(seconds, Real) else -1
     if 0 <= number < float("inf") and (number or least != "positive"):
         return number
     raise BadRequest(f"{what} must be a {least} number of seconds, not {seconds!r}")
@@ -523,6 +553,12 @@ def seconds_of(what: str, seconds: object, *, least: str = "positive") -> float:
 
 def read_of(read: Read) -> Read:
     """Validate and return a read level. Raises BadRequest."""
-    if isinstance(read, Bounded) or read in LEVELS:
-        return read
+    if read in LEVELS:
+        return read if type(read) is str else LEVELS[LEVELS.index(read)]
+    if isinstance(read, Bounded):
+        if type(bound := read.max_staleness_ms) is int and bound >= 0:
+            return read
+        if (text := formatted(bound)).isdecimal():
+            return Bounded(int(text))
+        raise BadRequest(f"max_staleness_ms must be a non-negative integer, not {bound!r}")
     raise BadRequest(f"unknown read level {read!r}; use {', '.join(map(repr, LEVELS))} or Bounded(max_staleness_ms)")

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import HistoryRequest, NodeReply, integer_of, key_of, seconds_of
+from vaultdb.client._core.requests import HistoryRequest, NodeReply, boundary_of, integer_of, key_of, seconds_of
 from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.values import RetentionRule
-from vaultdb.errors import BadRequest, NotFound
+from vaultdb.errors import NotFound
 
 _ROUTE = "/retention"
 
@@ -23,7 +23,7 @@ def rules(calls: ClientCalls[Any]) -> Steps[list[RetentionRule]]:
 
 
 def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: int | None) -> Steps[NodeReply]:
-    query: dict[str, str | int] = {"prefix": _prefix_of(prefix)}
+    query: dict[str, str | int] = {"prefix": boundary_of("a prefix", prefix)}
     if age_s is not None:
         query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
     if count is not None:
@@ -36,7 +36,7 @@ def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
     reply also finds no rule.
     """
     removal, budget = (
-        HistoryRequest(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"),
+        HistoryRequest(_ROUTE, {"prefix": boundary_of("a prefix", prefix)}, method="DELETE"),
         RetryBudget(calls.executor, calls.timeout_s),
     )
     before: Any = (yield from calls.executor.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
@@ -49,9 +49,3 @@ def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
 
 def purge(calls: ClientCalls[Any], key: str) -> Steps[NodeReply]:
     return calls.read(HistoryRequest("/history", {"key": key_of(key)}, method="DELETE"))
-
-
-def _prefix_of(prefix: object) -> str:
-    if not isinstance(prefix, str):
-        raise BadRequest(f"a prefix must be a str, not {type(prefix).__name__}: {str(prefix)[:60]}")
-    return key_of(prefix) if prefix else prefix
