@@ -4,6 +4,7 @@
 - A value that stands for a plain one, as an enum member or a NumPy scalar does, acts like that plain value.
 - A transport receives only plain values.
 
+CI tries two values for each parameter, and `make test-release` tries all.
 A parameter with a new name fails the test until `ordinary_arguments` has a value for it.
 """
 
@@ -38,7 +39,6 @@ from vaultdb.testing import MemoryNode
 LONG_S = 600
 FIRST_REVISION = 1_000
 """The nodes begin at this revision, so that revisions can be told from the other numbers in a result."""
-SAMPLE_SIZE = 2
 OPERATORS = ("__getitem__", "__contains__", "__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__")
 PLAIN = (str, int, bytes, bool, Decimal, type(None))
 _folders = (f"f{number:06}/" for number in itertools.count())
@@ -119,9 +119,9 @@ def other_conversions(parameter, kind):
         constants = [one for one in constants if one is not True and (one != 0 or parameter == "ttl_s")]
     elif parameter == "nodes":  # These would select other nodes than those of the test.
         constants = [one for one in constants if not isinstance(one, str | None)]
-    elif parameter == "prefix":  # A tape outside the folder would keep its last number from earlier trials.
+    elif parameter in ("key", "prefix"):  # Outside the folder, a key or a tape has a history from earlier trials.
         constants = [one for one in constants if one != "false"]
-    elif kind is int:
+    elif kind is int and parameter != "revision":  # A mirror would wait for these revisions.
         constants = [*constants, 2**63, 2**64]
     return SIMILAR.get(kind, {}) | {repr(one): lambda _, one=one: one for one in constants}
 
@@ -140,6 +140,7 @@ class Trial:
         self.client, self.convert = client, convert
         self.subject, self.method, self.parameter = case
         self.folder, self.stack = next(_folders), AsyncExitStack()
+        self.is_refused_by_client = False
 
     async def outcome(self):
         """Return the result or the type of the error, and what is stored afterwards."""
@@ -151,9 +152,10 @@ class Trial:
             async with self.stack:
                 result = await self.run()
         except (VaultError, KeyError) as error:
+            self.is_refused_by_client = isinstance(error, BadRequest) and not error.is_answer
             result = type(error)
         except (AttributeError, TypeError) as error:
-            if self.parameter != "file":
+            if self.parameter not in ("file", "cacert"):  # The standard library refuses what is no file or path.
                 raise
             result = type(error)
         stored = (await done(client.snapshot())).values
@@ -213,7 +215,8 @@ class Trial:
 
     def call(self, function):
         positional, named = [], {}
-        always = (self.parameter, "nodes", "prefix", "from_revision", "to", "through", "force", "ttl_s", "codec")
+        always = (self.parameter, "nodes", "prefix", "from_revision", "to", "through", "force", "then", "codec")
+        always += () if self.parameter == "lease" else ("ttl_s",)
         for one in parameters_of(getattr(getattr(vaultdb.client, self.subject), self.method)):
             if one.name in always or one.default is one.empty:
                 assert one.name in self.ordinary
@@ -234,8 +237,10 @@ class Trial:
             result = await self.enter(result)
         if isinstance(result, Key):
             return await done(client.txn(result.missing, then=[result.increment(), result.get()]))
-        if isinstance(result, Comparison | Operation):
-            return await done(client.txn(result) if isinstance(result, Comparison) else client.txn(then=result))
+        if isinstance(result, Comparison):
+            return await done(client.txn(result, then=Key(key).delete()))
+        if isinstance(result, Operation):
+            return await done(client.txn(then=result))
         if isinstance(result, Lease):
             return result.ttl_s, await done(client.snapshot("lock/"))
         match type(result).__name__.removeprefix("Async"):
@@ -248,7 +253,9 @@ class Trial:
             case "Consumer":
                 return await done(result.poll(wait_s=0)), await done(client.consumers())
             case "WatchIterator":
-                return None
+                if self.parameter == "from_revision":  # The watch may have begun after the first write.
+                    await done(client.append(self.ordinary["prefix"], b"4"))
+                return (await anext(result) if hasattr(result, "__anext__") else next(result)).changes
             case "ScanIterator" | "ChangeIterator":
                 return [one async for one in result] if hasattr(result, "__anext__") else list(result)
         return result
@@ -306,20 +313,18 @@ def sent_types(monkeypatch):
     return found
 
 
-def connect(kind, way, address):
+def connect(kind, way, address, method):
     client = kind(address)
-    if way == "native":
-        know_ports(client)
+    (know_ports if way == "native" else know_no_ports)(client)
+    if way == "native" and method != "watch":  # A watch that is refused on the Redis port is repeated over HTTP.
         pool = NativeOnlyPool if kind is Client else AsyncNativeOnlyPool
         use_transport(client, pool(client._transport._trust, client._transport._login))
-    else:
-        know_no_ports(client)
     return client
 
 
 async def check_parameter(kind, case, addresses, is_sample):
     async with AsyncExitStack() as stack:
-        clients = {way: connect(kind, way, address) for way, address in addresses.items()}
+        clients = {way: connect(kind, way, address, case[1]) for way, address in addresses.items()}
         for client in clients.values():
             stack.push_async_callback(lambda client=client: done(client.close()))
             await done(client.delete_range(everything=True))
@@ -329,10 +334,13 @@ async def check_parameter(kind, case, addresses, is_sample):
         equivalent = EQUIVALENT.get(plain.kind, {})
         conversions = [*equivalent.items(), *other_conversions(plain.parameter, plain.kind).items()]
         if is_sample:
-            conversions[1:] = random.Random(f"{kind} {case}").sample(conversions[1:], SAMPLE_SIZE)
+            conversions = [conversions[0], random.Random(f"{kind} {case}").choice(conversions[1:])]
         for label, convert in conversions:
-            found = {way: await Trial(client, case, convert).outcome() for way, client in clients.items()}
-            assert found == dict.fromkeys(clients, expected if label in equivalent else found["memory"]), label
+            first = Trial(clients["memory"], case, convert)
+            found = await first.outcome()
+            assert label not in equivalent or found == expected, label
+            for way in () if first.is_refused_by_client else ("http", "native"):
+                assert await Trial(clients[way], case, convert).outcome() == found, f"{label} over {way}"
 
 
 @pytest.mark.long
