@@ -19,7 +19,7 @@ ROOT = Path(__file__).parent.parent
 
 BASE = {"decimals", "errors", "limits", "versions"}
 SHARED = {"config", "net", "runtime", *BASE}
-CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", *BASE}
+CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", "runtime.interrupts", *BASE}
 API = {"btree", "kv", "wire", *SHARED}
 
 ALLOWED: dict[str, set[str]] = {
@@ -27,7 +27,8 @@ ALLOWED: dict[str, set[str]] = {
     "limits": set(),
     "decimals": set(),
     "versions": {"errors"},
-    "net.hosts": set(),
+    "runtime.interrupts": {"errors"},
+    "net.hosts": {"runtime.interrupts"},
     "config": {"net.hosts", *BASE},
     "runtime": {"config", *BASE},
     "net": {"config", "runtime", *BASE},
