@@ -116,7 +116,7 @@ def other_conversions(parameter, kind):
     """Return the conversions whose result may also be refused, or mean something else."""
     constants = CONSTANTS + BOUNDS if parameter == "read" else CONSTANTS
     if parameter.endswith("_s"):  # Whether a call succeeds in a second, or in no time, depends on the machine.
-        constants = [one for one in constants if one is not True and (one != 0 or parameter == "ttl_s")]
+        constants = [one for one in constants if one is not True and (one not in (0, -1) or parameter == "ttl_s")]
     elif parameter == "nodes":  # These would select other nodes than those of the test.
         constants = [one for one in constants if not isinstance(one, str | None)]
     elif parameter in ("key", "prefix"):  # Outside the folder, a key or a tape has a history from earlier trials.

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, formatted, given_keys, key_of
 from vaultdb.client._core.revisions import retention, revert
 from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.runtime import callbacks, event_loops
@@ -108,10 +108,10 @@ class AsyncClient(BaseClient[V]):
 
     async def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
         """Return the values of those keys that exist, by key."""
-        request = self._calls.get_many(keys, read)
+        request = self._calls.get_many(given := given_keys(keys), read)
         if not request.keys:
             return {}
-        return self._calls.values(request, await self._submit(request))
+        return self._calls.values(given, await self._submit(request))
 
     def scan(
         self,
@@ -474,7 +474,7 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncIterator[Lock]:
         """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
         lock = self._new_lease(Lock, ttl_s, callbacks.for_async("on_lost", on_lost))
-        steps = acquire_lock(lock, self._calls, f"election/{name}", candidate, wait_s, self._current)
+        steps = acquire_lock(lock, self._calls, f"election/{formatted(name)}", candidate, wait_s, self._current)
         async with self._keep_alive(lock, steps):
             yield lock
 

@@ -10,7 +10,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, formatted, given_keys, key_of
 from vaultdb.client._core.revisions import retention, revert
 from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.runtime import callbacks
@@ -115,10 +115,10 @@ class Client(BaseClient[V]):
         """Return the values of those keys that exist, by key. The keys are read independently; use `txn` to read
         several at one revision. Over HTTP, stale and bounded reads take one request per key.
         """
-        request = self._calls.get_many(keys, read)
+        request = self._calls.get_many(given := given_keys(keys), read)
         if not request.keys:
             return {}
-        return self._calls.values(request, self._submit(request))
+        return self._calls.values(given, self._submit(request))
 
     def scan(
         self,
@@ -506,7 +506,7 @@ class Client(BaseClient[V]):
         The key `lock/election/<name>` contains the name of the leader. Others can read or watch it.
         """
         lock = self._new_lease(Lock, ttl_s, callbacks.for_blocking("on_lost", on_lost))
-        return self._keep_alive(lock, acquire_lock(lock, self._calls, f"election/{name}", candidate, wait_s))
+        return self._keep_alive(lock, acquire_lock(lock, self._calls, f"election/{formatted(name)}", candidate, wait_s))
 
     def _keep_alive(self, lease: L, acquisition: Steps[None]) -> Iterator[L]:
         """Acquire a lease, and renew it for as long as this generator is suspended."""

@@ -9,14 +9,24 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, Generic, NamedTuple, Self
 
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.reading.ranges import read_range
 from vaultdb.client._core.reading.tapes import TapeReader, delete_entries, entry_key
-from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
+from vaultdb.client._core.requests import (
+    Comparison,
+    Get,
+    KeyRange,
+    Operation,
+    formatted,
+    integer_of,
+    key_of,
+    prefix_of,
+    seconds_of,
+)
 from vaultdb.client._core.runtime import retry_log
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.steps import SleepStep, Steps
@@ -95,7 +105,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
         """The number of the last entry that was returned, or reported as missing or unreadable. `commit` stores it."""
         self._client = client
         self._calls: ClientCalls[V] = client._calls
-        self._key = key_of(f"{_POSITIONS}{name}/{prefix}")
+        self._key = key_of(f"{_POSITIONS}{formatted(name)}/{self.prefix}")
         self._lock: Lock = client._new_lease(Lock, ttl_s, None)
         self._lock_options = owner or whoami(), wait_s
         self._stored_revision = 0
@@ -129,6 +139,11 @@ class BaseConsumer(Uncopyable, Generic[V]):
         """Acquire the consumer's lock, waiting if necessary, and read its stored position. A missing position is stored
         as 0, so that `consumers` lists the new consumer and its lag.
         """
+        # Releases up to 0.7.0 stored the position of an enum member under its name. Starting anew would repeat entries.
+        if (earlier := f"{_POSITIONS}{self.name}/{self.prefix}") != self._key:
+            with suppress(Forbidden):
+                found: Any = (yield from self._calls.read(Get(earlier))).result
+                self._key = earlier if found.revision else self._key
         yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current)
         key = Key(self._key, codec=BYTES)
         # Reading the last number fails at once if the token or the cluster's version does not allow consuming.

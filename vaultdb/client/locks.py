@@ -14,6 +14,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Container
+from numbers import Real
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -31,8 +32,10 @@ from vaultdb.client._core.requests import (
     Txn,
     TxnReply,
     WatchRequest,
+    formatted,
     key_of,
     seconds_of,
+    text_of,
 )
 from vaultdb.client._core.runtime import blocks, callbacks, forks, retry_log
 from vaultdb.client._core.sending.executor import RequestExecutor
@@ -94,7 +97,9 @@ class Lease(blocks.Uncopyable):
 
     def release(self, timeout_s: float = math.inf) -> Any:
         """Give up the lease or lock before the end of its `with` block. With AsyncClient, await the result."""
-        return self._client._release(self, self._release(timeout_s))
+        if not isinstance(timeout_s, Real | float):
+            raise BadRequest(f"timeout_s must be a number of seconds, not {timeout_s!r}")
+        return self._client._release(self, self._release(float(timeout_s)))
 
     def keep_alive(self) -> Any:
         """Renew the lease now, which the client also does in the background. Raises Lost if it is no longer held. With
@@ -246,9 +251,8 @@ def acquire_lock(
     the `current` thread or task of an interactive session; a program may have arranged for another one to release it.
     Raises Taken, or Unavailable if the cluster does not answer in time.
     """
-    key = key_of(f"lock/{name}")
-    if not isinstance(owner, str):
-        raise BadRequest(f"the owner of the lock {name!r} must be a str, not {owner!r}")
+    key = key_of(f"lock/{formatted(name)}")
+    owner = text_of(f"the owner of the lock {name!r}", owner)
     wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
     while True:
         answer = yield from wait.calls().read(Get(key))

@@ -345,7 +345,7 @@ class Mirror(Mapping[str, V]):
     def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
         self._state = state
         self._stop = stop
-        self._max_staleness_s = max_staleness_s
+        self._max_staleness_s = None if max_staleness_s is None else float(max_staleness_s)
         self._process = forks.process()
         self._must_warn = False
         """Whether the mirror has been closed, and has not been read since."""

@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
-from vaultdb.client._core.requests import UNBOUNDED, Delete, GetMany, SingleWrite, integer_of, key_of, keys_of
+from vaultdb.client._core.requests import UNBOUNDED, Delete, SingleWrite, given_keys, integer_of, key_of
 from vaultdb.client._core.runtime import callbacks, forks
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.runtime.threads import ThreadEvent
@@ -150,17 +150,17 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         return None if value is None else self._calls.decode(key, value)
 
     def _get_many(self, keys: Iterable[str]) -> Steps[dict[str, V]]:
-        request = GetMany(keys_of(keys))
-        found = yield from self._running().get_many(request.keys)
+        given = given_keys(keys)
+        found = yield from self._running().get_many([*given])
         self._running()
-        return self._calls.values(request, found)
+        return self._calls.values(given, found)
 
     def _scan(
         self, prefix: str | None, start: str, end: str, limit: int | None, reverse: bool
     ) -> Steps[list[ExistingEntry[V]]]:
         if limit is not None:
             limit = integer_of("limit must be a positive integer", limit, least=1)
-        rows = yield from self._running().scan(range_of(prefix, start, end), limit, reverse)
+        rows = yield from self._running().scan(range_of(prefix, start, end), limit, bool(reverse))
         self._running()
         decoder = ValueDecoder(self._calls.codec)
         return decoder.checked(

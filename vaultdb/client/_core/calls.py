@@ -134,12 +134,12 @@ class ClientCalls(Generic[V]):
         value = found[0]
         return None if value is None else self.decode(request.keys[0], value)
 
-    def get_many(self, keys: Iterable[str], read: Read | None) -> GetMany:
-        return GetMany([*dict.fromkeys(keys_of(keys))], self._level(read))
+    def get_many(self, given: Mapping[str, str], read: Read | None) -> GetMany:
+        return GetMany([*given], self._level(read))
 
-    def values(self, request: GetMany, found: Sequence[bytes | None]) -> dict[str, V]:
+    def values(self, given: Mapping[str, str], found: Sequence[bytes | None]) -> dict[str, V]:
         """Decode the result of `get_many`, leaving out the keys that do not exist."""
-        values = dict(zip(request.keys, found, strict=True))
+        values = dict(zip(given.values(), found, strict=True))
         if self.codec is BYTES and _NONE_TYPE not in {*map(type, found)}:
             return values  # type: ignore[return-value]
         decoder = ValueDecoder(self.codec)

@@ -9,8 +9,8 @@ as an enum, differently.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from decimal import Decimal
+from math import isfinite
 from numbers import Integral, Real
 from operator import index
 from types import MappingProxyType
@@ -419,12 +419,11 @@ def formatted(given: Any) -> str:
     """Format any object, so that "7", b"7", 7 and 7.0 give the same text. This decides the key of a lock, so clients
     that format a name differently do not exclude each other.
     """
-    with suppress(TypeError, ValueError, OverflowError):
-        if isinstance(given, bytes | bytearray | memoryview):
-            given = bytes(given)
-            return str(given, "utf-8")
-        if isinstance(given, Real | Decimal) and not isinstance(given, bool) and given == int(given):
-            return str(int(given))
+    if isinstance(given, bytes | bytearray | memoryview):
+        text = (data := bytes(given)).decode(errors="replace")
+        return text if text.encode() == data else repr(data)
+    if isinstance(given, Real | Decimal) and type(given) not in (int, bool) and isfinite(given) and given == int(given):
+        given = int(given)
     return str.__str__(given if isinstance(given, str) else format(given))
 
 
@@ -472,6 +471,12 @@ def keys_of(keys: Iterable[object]) -> list[str]:
     if is_plain and all(found) and max(map(len, found)) <= limits.KEY_BYTES_MAX:
         return found
     return [key_of(key) for key in found]
+
+
+def given_keys(keys: Iterable[str]) -> dict[str, str]:
+    """Map each distinct plain key to the program's own object, such as an enum member, which is its key in a result."""
+    keys = keys if isinstance(keys, str | bytes) else list(keys)
+    return dict(zip(keys_of(keys), keys, strict=True))
 
 
 def value_of(value: object) -> bytes:

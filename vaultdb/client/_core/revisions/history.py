@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.reading.ranges import Paginator
-from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of, read_of
+from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, given_keys, integer_of, key_of, read_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.times import resolved
 from vaultdb.client.values import Change, Difference, Entry, History, Purge, Version
@@ -81,15 +81,15 @@ class HistoryCalls(Generic[V]):
         If `moment` is a time, a node may resolve it to a different revision for each key, because it only guarantees
         the state of the requested key. The latest of these revisions is correct for all keys.
         """
-        states = {}
-        for key in dict.fromkeys(keys_of(keys)):
+        given, states = given_keys(keys), {}
+        for key in given:
             states[key] = yield from self._state(key, moment)
         latest = max((revision for revision, _ in states.values()), default=0)
         found: dict[str, V] = {}
         for key, state in states.items():
             _, values = state if state[0] == latest else (yield from self._state(key, latest))
             for value in values:
-                found[key] = self._decoder.decode(key, value)
+                found[given[key]] = self._decoder.decode(key, value)
         return self._decoder.checked(found)
 
     def _state(self, key: str, moment: Moment) -> Steps[tuple[int, list[Any]]]:
