@@ -83,7 +83,7 @@ class ClientCalls(Generic[V]):
         self.read_level = read_of(read)
         self.timeout_s = seconds_of("timeout_s", timeout_s)
 
-    def encode(self, value: V) -> bytes:
+    def encode(self, value: Any) -> bytes:
         """Encode a value with the codec. Raises BadRequest or TooLarge."""
         codec = self.codec
         if codec is BYTES and type(value) is bytes and len(value) <= limits.VALUE_BYTES_MAX:
@@ -233,7 +233,7 @@ class ClientCalls(Generic[V]):
         return self._txn(Txn(encoded, self._operations(then), self._operations(otherwise)), once)
 
     def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
-        plain = Txn(*map(_without_codecs, (request.compare, request.then, request.otherwise)))
+        plain = Txn(_without_codecs(request.compare), _without_codecs(request.then), _without_codecs(request.otherwise))
         try:
             answer = yield from self.write(plain, once=once)
         except NotANumber as error:  # A document or a word differs from every number, as a comparison of bytes shows.

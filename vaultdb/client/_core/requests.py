@@ -422,7 +422,8 @@ def formatted(given: Any) -> str:
     if isinstance(given, bytes | bytearray | memoryview):
         text = (data := bytes(given)).decode(errors="replace")
         return text if text.encode() == data else repr(data)
-    if isinstance(given, Real | Decimal) and type(given) not in (int, bool) and isfinite(given) and given == int(given):
+    is_other_number = type(given) not in (int, bool) and isinstance(given, Real | Decimal)
+    if is_other_number and isfinite(given) and given == int(given):
         given = int(given)
     return str.__str__(given if isinstance(given, str) else format(given))
 
