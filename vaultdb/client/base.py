@@ -38,6 +38,7 @@ else:
     V = TypeVar("V")
 T = TypeVar("T")
 
+_SHARED = "another thread or task is reading from this iterator; give each its own, or use a queue"
 _default_clients: WeakValueDictionary[int, BaseClient[Any]] = WeakValueDictionary()
 """The clients that were created without an address, by their `id`."""
 
@@ -153,12 +154,14 @@ def redirect_default_clients(address: str) -> Iterator[None]:
 def exclusive(lock: threading.Lock) -> threading.Lock:
     """Return an iterator's lock for a `with` statement. Raises BadRequest if it is taken."""
     if lock.locked():
-        raise BadRequest("another thread or task is reading from this iterator; give each its own, or use a queue")
+        raise BadRequest(_SHARED)
     return lock
 
 
 def take_first(items: deque[Any], decode: Callable[[Any], T]) -> T:
     """Remove, decode and return the first of an iterator's items. After an interrupt, the item is still there."""
+    if not items:
+        raise BadRequest(_SHARED)
     item = items[0]
     del items[0]
     try:
@@ -245,7 +248,7 @@ class BaseWatchIterator(Uncopyable, Generic[V]):
         return not self._decoded and not self._watcher.is_ended
 
     def _next(self, end: type[Exception]) -> Event[V]:
-        if not self._decoded:
+        if not self._decoded and self._watcher.is_ended:
             raise end
         return take_first(self._decoded, _raise_unreadable)
 

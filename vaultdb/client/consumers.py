@@ -52,7 +52,7 @@ from vaultdb.errors import (
     shown,
 )
 from vaultdb.runtime.clock import NS_PER_S
-from vaultdb.runtime.interrupts import is_inside_call
+from vaultdb.runtime.interrupts import is_foreign, is_inside_call
 
 _POSITIONS = "consumer/"
 _LOCKS = "lock/"
@@ -335,13 +335,11 @@ class BaseConsumer(Uncopyable, Generic[V]):
             try:
                 outcome = yield from calls.txn(compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True)
                 return self._on_commit(commit, outcome)
-            except Rejected:
-                raise
             except Unreadable as error:
                 error.result = self._on_commit(commit, error.result)
                 raise
-            except BaseException:
-                self._is_undecided = True
+            except BaseException as error:
+                self._is_undecided = not isinstance(error, Rejected) or is_foreign(error)
                 raise
 
     def _on_commit(self, commit: _Commit, outcome: Outcome) -> Outcome:
@@ -406,10 +404,10 @@ class Consumer(BaseConsumer[V]):
         Raises Unavailable if stored entries cannot be read within `wait_s` or 5 s, whichever is longer, or if no node
         has been reachable for the client's timeout.
         """
-        peeked: _Peeked | None
         while peeked := self._client._run(self._poll(limit, wait_s)):
             if self._advance(peeked):
-                return peeked.entries
+                entries: list[TapeEntry[V]] = peeked.entries
+                return entries
         return []
 
     def commit(
@@ -468,10 +466,10 @@ class AsyncConsumer(BaseConsumer[V]):
     async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
         await self.__aenter__()
-        peeked: _Peeked | None
         while peeked := await self._client._run(self._poll(limit, wait_s)):
             if self._advance(peeked):
-                return peeked.entries
+                entries: list[TapeEntry[V]] = peeked.entries
+                return entries
         return []
 
     @starts_when_called

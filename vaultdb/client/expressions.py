@@ -27,6 +27,7 @@ from vaultdb.client._core.requests import (
 from vaultdb.client._core.runtime.retry_log import RetryLog
 from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text, reads_decimals
 from vaultdb.errors import BadRequest
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 _log = RetryLog()
 """The warnings about expressions, which belong to no client."""
@@ -148,7 +149,8 @@ def _copied(value: Any) -> Any:
         return memoryview(value.tobytes())
     try:
         return deepcopy(value)
-    except Exception:  # noqa: BLE001 - A codec may accept an object that cannot be copied.
+    except Exception as error:  # noqa: BLE001 - A codec may accept an object that cannot be copied.
+        raise_if_foreign(error)
         return value
 
 

@@ -7,7 +7,7 @@ function. It runs none between assignments, or while Python functions return. Th
 - An iterator advances as the last thing before it returns an item.
 - A `finally` block starts with an assignment or a built-in method, or else repeats its work if it is interrupted.
 
-tests/client/interrupts raises an exception at each of these points.
+tests/client/test_interrupts.py raises an exception at each of these points.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Tests that interrupt each public operation of the clients wherever Python could."""
+"""The tools and scenarios of test_interrupts.py."""

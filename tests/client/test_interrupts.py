@@ -30,7 +30,7 @@ from vaultdb.client import BYTES, JSON, Lease
 from vaultdb.client._core.reading import ranges
 from vaultdb.client._core.revisions import history
 from vaultdb.client._core.sending import executor
-from vaultdb.errors import BadRequest, PreconditionFailed, Undecided, VaultError
+from vaultdb.errors import BadRequest, Conflict, Undecided, VaultError
 
 pytestmark = [pytest.mark.system, pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")]
 
@@ -196,6 +196,7 @@ def sweep(request, monkeypatch):
     monkeypatch.setattr(history, "_PAGE_ROWS", 2)
 
     def sweep(scenario, kind, fault, is_native, *, is_complete):
+        is_native |= "disk_usage" in request.node.name  # An in-memory node has no disk.
         address = (
             request.getfixturevalue("own_address") if is_native else request.getfixturevalue("memory_node").address
         )
@@ -242,7 +243,7 @@ def test_the_error_of_a_handlers_own_call_does_not_reach_other_threads(own_addre
     with closing(Program(own_address, Client, "raise", False, monkeypatch)) as program:
         program.client.put("warm", 1)
         points = program.run(shared_batch, None).points
-        monkeypatch.setattr(f"{__name__}._ERROR_TYPES", [PreconditionFailed])
+        monkeypatch.setattr(f"{__name__}._ERROR_TYPES", [Conflict])
         late = [one for one in points if one[0] in ("BlockingConnection.receive", "ReadRouter.answered")]
         assert any([program.run(shared_batch, point).has_acted for point in late])  # noqa: C419
 
