@@ -391,8 +391,10 @@ class Consumer(BaseConsumer[V]):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._held = ExitStack()
+        self._block = contextmanager(self._client._keep_alive)(self._lock, self._activate())
+        """Kept here too, because an interrupted ExitStack would leave it to the garbage collector."""
         try:
-            self._held.enter_context(contextmanager(self._client._keep_alive)(self._lock, self._activate()))
+            self._held.enter_context(self._block)
         except BaseException as error:
             self._lock._abandon(error)
             raise
