@@ -1,7 +1,7 @@
 """The api gets the values of exactly one state from the cache, wherever storage dies and wherever the api is paused.
 
 Each process is interrupted between any two bytecode instructions, by a trace function. The planted bugs are edits of
-the source code of the writer or the reader.
+the source code of the writer, the cleaner or the reader.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ import pytest
 
 from tests.interruption import interrupted
 from vaultdb.kv.store import AppliedPosition, Changes
+from vaultdb.storage.background import NEVER_NS
 from vaultdb.storage.db import cache as writing
+from vaultdb.storage.db import cache_cleaner as cleaning
+from vaultdb.storage.db.layout import DATA, encode
 from vaultdb.wire import cache as reading
 
 pytestmark = pytest.mark.sources
@@ -37,14 +40,14 @@ class KilledError(Exception):
 class Node:
     """A storage process that applies a random log, and an api process that checks what it reads against that log."""
 
-    def __init__(self, seed: int, writer: ModuleType, reader: ModuleType) -> None:
+    def __init__(self, seed: int, writer: ModuleType, reader: ModuleType, cleaner: ModuleType) -> None:
         self.rng = Random(seed)
-        self.writer, self.reader = writer, reader
+        self.writer, self.reader, self.cleaning = writer, reader, cleaner
         self.memory = mmap.mmap(-1, MEMORY_BYTES)
         self.api = reader.CacheReader(self.memory)
         self.log: list[Changes] = [dict.fromkeys(KEYS)]
         """The state at each index."""
-        self.index = self.hits = 0
+        self.index = self.hits = self.copies = 0
         self.acknowledged = 0
         """The index of the last write that the running storage process has replied to."""
         self.starts = 0
@@ -55,18 +58,27 @@ class Node:
             at = len(self.log)
             value = b"%d" % at * self.rng.randint(0, 6)
             choices: list[Any] = [None, (value, at), (value, at), (value, at, 2**63, 0), (TOO_LARGE, at)]
-            changed = self.rng.sample(KEYS, self.rng.randint(0, 3))
+            active = [key for key in KEYS if key != self.quiet_key(at)]
+            changed = self.rng.sample(active, self.rng.randint(0, 3))
             self.log.append(self.log[-1] | {key: self.rng.choice(choices) for key in changed})
         return self.log[index]
+
+    def quiet_key(self, index: int) -> bytes:
+        """Return the key that is left alone for a while, so that the cleaner has something to copy."""
+        return KEYS[index // 40 % len(KEYS)]
 
     def start(self) -> None:
         """Storage starts at an older position, or from a snapshot at a newer one."""
         self.index, self.acknowledged = max(0, self.index + self.rng.randint(-6, 6)), 0
         self.starts += 1
+        self.is_hidden = False
         self.storage = self.writer.ValueCache(MEMORY_BYTES, self.memory)
+        self.storage.reader = self.reader.CacheReader(self.memory)
+        self.cleaner = self.cleaning.CacheCleaner(self.storage)
         self.storage.begin(AppliedPosition(self.index, 2 * self.index))
 
     def write(self) -> None:
+        self.is_hidden = False
         before = self.state(self.index)
         self.index += self.rng.randint(1, 2)
         changes = {key: value for key, value in self.state(self.index).items() if value != before[key]}
@@ -74,11 +86,27 @@ class Node:
         self.acknowledged = self.index
 
     def fill(self) -> None:
-        keys = self.rng.sample(KEYS, 2)
+        self.is_hidden &= self.index == 0  # Without a state, nothing is cached.
+        keys = [key for key in self.rng.sample(KEYS, 2) if key != self.quiet_key(self.index)]
         self.storage.fill(keys, [self.state(self.index)[key] for key in keys])
 
+    def preload(self) -> None:
+        self.storage.preload([(DATA + key, encode(value)) for key, value in self.state(self.index).items() if value])
+
+    def clean(self) -> None:
+        end = self.api.words[reading.END]
+        while self.cleaner.next_ns < NEVER_NS and self.rng.random() < 0.9:
+            self.cleaner.advance(0)
+        self.copies += self.api.words[reading.END] != end
+
+    def hide(self) -> None:
+        self.storage.hide()
+        self.is_hidden = True
+
     def step(self) -> None:
-        self.rng.choices([self.write, self.fill, self.start], [20, 20, 1])[0]()
+        steps = [self.write, self.fill, self.preload, self.clean, self.hide, self.start]
+        self.rng.choices(steps, [40, 20, 5, 20, 5, 1])[0]()
+        assert self.storage.is_hidden == self.is_hidden
 
     def read(self, run: Callable[[Callable[[], Any]], Any] = lambda lookup: lookup()) -> None:
         keys, acknowledged, starts = self.rng.sample(KEYS, self.rng.randint(1, 3)), self.acknowledged, self.starts
@@ -120,20 +148,23 @@ class Node:
         self.read(lambda lookup: interrupted(lookup, self.reader, between))
 
 
-def run(writer: ModuleType = writing, reader: ModuleType = reading) -> int:
-    hits = 0
-    for seed in range(4):
-        node = Node(seed, writer, reader)
-        for _ in range(150):
+def run(writer: ModuleType = writing, reader: ModuleType = reading, cleaner: ModuleType = cleaning) -> list[Node]:
+    nodes = [Node(seed, writer, reader, cleaner) for seed in range(4)]
+    for node in nodes:
+        for _ in range(250):
             node.interrupt_storage()
             node.interrupt_api()
-        hits += node.hits
-    return hits
+            for _ in range(10):
+                node.step()
+                node.read()
+    return nodes
 
 
 @pytest.mark.long
 def test_every_lookup_gives_one_state_of_the_log() -> None:
-    assert run() > 1_000
+    nodes = run()
+    assert sum(node.hits for node in nodes) > 1_000
+    assert sum(node.copies for node in nodes) > 20
 
 
 def edited(module: ModuleType, old: str, new: str) -> ModuleType:
@@ -159,12 +190,27 @@ BUGS = {
     "a commit is published before it is written": (
         writing,
         "self._memory.write(COMMIT",
-        "self._reader.words[END] = self._next; self._memory.write(COMMIT",
+        "self.reader.words[END] = self._next; self._memory.write(COMMIT",
     ),
     "a write is published before its keys": (
         writing,
-        "self._append(self._reader, changes",
-        "self._commit(state); self._append(self._reader, changes",
+        "self._append(self.reader, changes",
+        "self._commit(state); self._append(self.reader, changes",
+    ),
+    "a preload shows a hidden cache": (
+        writing,
+        "lookup(keys, 0, 0, misses) is not None",
+        "lookup(keys, 0, 0, misses) != 0",
+    ),
+    "rows are cached a step after they were read": (
+        writing,
+        "        values = {row",
+        "        rows, self.rows = getattr(self, 'rows', []), rows\n        values = {row",
+    ),
+    "values are copied a step after they were checked": (
+        cleaning,
+        "cache.fill(keys, cached[0])",
+        "cache.fill(*getattr(self, 'late', ((), ()))); self.late = keys, cached[0]",
     ),
 }
 
@@ -174,4 +220,4 @@ def test_planted_bugs_are_found(name: str) -> None:
     module, old, new = BUGS[name]
     faulty = edited(module, old, new)
     with pytest.raises(AssertionError):
-        run(writer=faulty) if module is writing else run(reader=faulty)
+        run(*(faulty if one is module else one for one in (writing, reading, cleaning)))

@@ -61,7 +61,7 @@ def trace(monkeypatch):
 def test_the_fences_of_the_cache(trace, monkeypatch):
     memory = mmap.mmap(-1, 1 << 16)
     writer = cache_writer.ValueCache(len(memory), memory)
-    reader = writer._reader
+    reader = writer.reader
     reader.words, reader.buckets = trace.words(reader.words, "oldest", "end"), trace.words(reader.buckets, "bucket")
     writer._memory = SimpleNamespace(seek=memory.seek, write=trace.calls(memory.write, "record="))
     monkeypatch.setattr(cache, "COMMIT", trace.struct(cache.COMMIT, "record"))

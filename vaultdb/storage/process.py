@@ -51,6 +51,7 @@ from vaultdb.storage.apply.throttle import WriteThrottle
 from vaultdb.storage.background import BackgroundWork
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cache_cleaner import CacheCleaner
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.disk_usage import disk_usage
@@ -201,7 +202,9 @@ class StorageProcess:
             node.checkpoints_dir, node.config.cluster.name, node.id, engine, self._flusher, self._disk_space
         )
         self._compaction = FullCompaction(engine, self._flusher, self._disk_space)
-        self._scrubber = Scrubber(engine, settings.scrub_bytes_per_s, self._disk_space, monotonic_ns())
+        self._scrubber = Scrubber(
+            engine, settings.scrub_bytes_per_s, self._disk_space, monotonic_ns(), cache=self._cache
+        )
         self._state_hashes = StateHasher(engine, enabled=settings.scrub_bytes_per_s > 0)
         self._retention_worker = RetentionWorker(
             engine, self._disk_space.has_free_space, would_stall=lambda: engine.would_stall_writes
@@ -212,6 +215,7 @@ class StorageProcess:
             {
                 "full compaction": self._compaction,
                 "scrub": self._scrubber,
+                "cache cleaning": CacheCleaner(self._cache),
                 "hourly state hash": self._state_hashes,
                 "retention": self._retention_worker,
             },

@@ -152,3 +152,11 @@ def test_no_more_is_deferred_than_a_read_may_wait_for(took_ns: int, deferred: in
         deferral.on_entries([b""], 1_000, now_ns=1, is_first=number == 0)
         due.append(deferral.until_ns <= 1)
     assert due == [False] * deferred + [True]
+
+
+def test_old_versions_do_not_evict_the_data_of_a_follower(follower: Follower) -> None:
+    for _ in range(3 * len(follower.cache.memory) // 16_000):
+        follower.send(put(bytes(16_000), b"quote"))
+        follower.run_until(lambda: not follower.storage._scheduler.busy)
+    follower.send(put(b"last", b"quote"), ipc.Entries)
+    assert follower.cache.lookup([b"k"], follower.sent, 0)[0] == [(b"old", 1)]

@@ -8,16 +8,24 @@ from pathlib import Path
 
 import pytest
 
+from tests.processes import wait_until
 from tests.storage.databases import FullDisk, entry, flip_byte, open_engine, plenty_of_room, sst_files
+from tests.storage.db.test_cache import kept, shared_cache
 from tests.storage.harness import StorageNode
+from vaultdb import limits
 from vaultdb.errors import CorruptData, ExitCode
 from vaultdb.kv import commands
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import AppliedPosition, Changes
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.db.cache import WRITE_THROUGH_BYTES_MAX
+from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.integrity.scrub import Scrubber
+from vaultdb.wire.cache import CacheReader
 
 KEYS = 5_000
+NAMES = [b"key%06d" % number for number in range(KEYS)]
 VALUE_BYTES = 100
 RATE = 1_000_000
 PASS_INTERVAL_NS = 3_600 * NS_PER_S
@@ -102,6 +110,49 @@ def test_the_page_cache_is_dropped_file_by_file(
     engine.close()
 
 
+def test_the_first_pass_fills_the_cache_between_writes(engine: Engine, tmp_path: Path) -> None:
+    others: Changes = {b"large": (bytes(WRITE_THROUGH_BYTES_MAX + 1), 2), b"list": (b"summary", 2, 77, 0, b"root")}
+    engine.write(others, AppliedPosition(2, 2), {rows.page(b"address"): b"page"})
+    (cache, api), rng = shared_cache(2 * limits.MIB), random.Random(1)
+    store = CachedStore(engine, cache)
+    scrubber = Scrubber(engine, RATE, plenty_of_room(tmp_path), 0, cache=cache)
+    for index in range(3, 100):
+        cache.hide()
+        scrubber.advance(index * NS_PER_S)
+        assert cache.is_hidden
+        store.write({rng.choice(NAMES): None, rng.choice(NAMES): (b"new", index)}, AppliedPosition(index, index))
+        scrubber.advance(index * NS_PER_S)
+    assert api.lookup([*NAMES, b"list"], 0, 0)[0] == engine.read([*NAMES, b"list"])
+    assert CacheReader(api.memory, of_pages=True).lookup([b"address"], 0, 0)[0] == [(b"page", 0)]
+    assert kept(api, [b"large"]) == cache.hits == cache.misses == 0
+    before = cache.statistics()
+    run_pass(scrubber)
+    assert cache.statistics() == before
+    engine.close()
+
+
+def test_filling_the_cache_evicts_nothing(engine: Engine, tmp_path: Path) -> None:
+    cache, api = shared_cache(limits.MIB // 2)
+    cache.fill(NAMES[:10], engine.read(NAMES[:10]))
+    run_pass(Scrubber(engine, RATE, plenty_of_room(tmp_path), 0, cache=cache))
+    assert cache.evictions == 0
+    assert KEYS // 2 < kept(api, NAMES) == cache.statistics()["entries"] < KEYS
+    engine.close()
+
+
+def test_the_first_pass_slows_down_while_requests_miss_the_cache(engine: Engine, tmp_path: Path) -> None:
+    cache, _ = shared_cache()
+    scrubber = Scrubber(engine, 10 * RATE, plenty_of_room(tmp_path), 0, cache=cache)
+
+    def pause_after_reading(key: bytes) -> int:
+        cache.lookup([key])
+        scrubber.advance(now_ns := scrubber.next_ns)
+        return scrubber.next_ns - now_ns
+
+    assert pause_after_reading(NAMES[-1]) > 5 * pause_after_reading(NAMES[0])
+    engine.close()
+
+
 def test_a_rate_of_zero_disables_the_scrub(engine: Engine, tmp_path: Path) -> None:
     scrubber = Scrubber(engine, 0, plenty_of_room(tmp_path), 0)
     for now_s in range(0, 10_000, 100):
@@ -170,5 +221,22 @@ def test_damage_that_the_scrub_meets_ends_the_process_and_is_named() -> None:
         code, written = node.ended()
         assert code == ExitCode.CORRUPT_DATA
         assert file.name in written
+    finally:
+        node.close()
+
+
+@pytest.mark.system
+def test_a_restarted_process_serves_its_data_from_the_cache() -> None:
+    node = StorageNode(flush_interval_ms=3_600_000, scrub=1 << 30)
+    try:
+        engine = open_engine(node.node.database_dir)
+        engine.write(dict.fromkeys(NAMES, (b"v", 1)), AppliedPosition(1, 1))
+        engine.flush()
+        engine.close()
+        node.start()
+        wait_until(lambda: node.api.status()["scrub"]["passes_total"], "the first pass ends")
+        before = node.api.status()["cache"]
+        node.api.values(node.api.read(*NAMES))
+        assert node.api.status()["cache"] == before | {"hits": before["hits"] + KEYS}
     finally:
         node.close()

@@ -10,6 +10,7 @@ Its modules are:
     retention, purge       the changes that retention rules keep, and the requests to erase old values
     revision_index         the index of the retained changes by revision
     cached_store, cache    the engine behind the node's cache, as the state machine's Store
+    cache_cleaner          keeps live values in the cache while writes cycle through it
     flusher, compaction    when RocksDB flushes and compacts; both check `disk_space`
     full_compaction        rewrites the whole database on request
     key_count, statistics  a sample of the keys, and figures for /status

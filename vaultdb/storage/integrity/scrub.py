@@ -9,6 +9,9 @@ in one go, at 0.2 ms for a thousand, until they are compacted (db/tuning.py).
 
 The first pass also counts the keys, and so does a later pass if the count has become imprecise (db/key_count.py).
 While a client waits for that count, the pass runs at _COUNT_BYTES_PER_S, even if scrubbing is off or the disk is full.
+
+Unless scrubbing is off, the first pass also fills the value cache while that has room. It slows down while requests
+miss the cache, because they are waiting for the same process.
 """
 
 from __future__ import annotations
@@ -18,7 +21,9 @@ import os
 from collections import deque
 
 from vaultdb import limits
-from vaultdb.runtime.clock import NS_PER_S, wall_ms
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, wall_ms
+from vaultdb.storage.background import NEVER_NS
+from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine, TableFile
 from vaultdb.storage.db.key_count import KeyCount
@@ -28,6 +33,8 @@ _PASS_INTERVAL_NS = 3_600 * NS_PER_S
 """The time from the start of one pass to the start of the next, so that a small database is not read constantly."""
 _PAUSE_NS = NS_PER_S
 """The time between two checks for free disk space while the scrubber is paused."""
+_YIELD_NS = 15 * NS_PER_MS
+"""The shortest pause after a step of the first pass, if a request has missed the cache since the previous step."""
 
 
 class Scrubber:
@@ -43,7 +50,11 @@ class Scrubber:
         disk_space: DiskSpace,
         now_ns: int,
         pass_interval_ns: int = _PASS_INTERVAL_NS,
+        cache: ValueCache | None = None,
     ) -> None:
+        self._cache = cache if bytes_per_s else None
+        """The cache to fill, until the first pass has ended."""
+        self._seen_misses = 0
         self._engine = engine
         self._bytes_per_s = bytes_per_s
         self._disk_space = disk_space
@@ -55,21 +66,27 @@ class Scrubber:
         self._dropped_to = b""
         """The smallest key in the table file that was most recently dropped from the kernel's page cache."""
         self._pass_started_ns = now_ns
-        self.next_ns = now_ns
-        """The time at which `advance` next has work."""
+        self._next_ns = now_ns
         self._passes = 0
         self._total_bytes = 0
         self._finished_ms = 0
+
+    @property
+    def next_ns(self) -> int:
+        """The time at which `advance` next has work. It waits for a hidden cache, which it could not fill."""
+        cache = self._cache
+        return NEVER_NS if cache is not None and cache.has_room and cache.is_hidden else self._next_ns
 
     def advance(self, now_ns: int) -> None:
         """Read the next few records, if the rate limit allows it. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
         bytes_per_s = self._bytes_per_s if self._disk_space.has_free_space() else 0
-        if now_ns < self._engine.key_count.wanted_until_ns and not self._engine.key_count.is_complete:
+        is_awaited = now_ns < self._engine.key_count.wanted_until_ns and not self._engine.key_count.is_complete
+        if is_awaited:
             bytes_per_s = max(bytes_per_s, _COUNT_BYTES_PER_S)
         if not bytes_per_s:
-            self.next_ns = now_ns + _PAUSE_NS
+            self._next_ns = now_ns + _PAUSE_NS
             return
         if self._after is None:
             self._pass_started_ns = now_ns
@@ -84,15 +101,21 @@ class Scrubber:
             self._passes += 1
             self._engine.key_count.is_complete = True
             self._finished_ms = wall_ms()
-            self._after = None
-            self.next_ns = max(now_ns, self._pass_started_ns + self._pass_interval_ns)
+            self._after = self._cache = None
+            self._next_ns = max(now_ns, self._pass_started_ns + self._pass_interval_ns)
             return
         if not self._engine.key_count.is_complete:
             self._engine.key_count.record_existing(rows)
         self._after = rows[-1][0]
         size_bytes = sum(len(key) + len(stored) for key, stored in rows)
         self._total_bytes += size_bytes
-        self.next_ns = now_ns + size_bytes * NS_PER_S // bytes_per_s
+        self._next_ns = now_ns + size_bytes * NS_PER_S // bytes_per_s
+        if (cache := self._cache) is not None:
+            if cache.has_room:
+                cache.preload(rows)
+            if cache.misses > self._seen_misses and not is_awaited:
+                self._next_ns = max(self._next_ns, now_ns + _YIELD_NS)
+            self._seen_misses = cache.misses
 
     def _drop_cached(self, position: bytes) -> None:
         """Drop from the kernel's page cache the table files that start at or before the key `position`, and the first
