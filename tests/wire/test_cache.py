@@ -105,7 +105,7 @@ class Node:
 
     def step(self) -> None:
         steps = [self.write, self.fill, self.preload, self.clean, self.hide, self.start]
-        self.rng.choices(steps, [40, 20, 5, 20, 5, 1])[0]()
+        self.rng.choices(steps, [40, 20, 5, 20, 5, 0.4])[0]()
         assert self.storage.is_hidden == self.is_hidden
 
     def read(self, run: Callable[[Callable[[], Any]], Any] = lambda lookup: lookup()) -> None:
@@ -151,10 +151,10 @@ class Node:
 def run(writer: ModuleType = writing, reader: ModuleType = reading, cleaner: ModuleType = cleaning) -> list[Node]:
     nodes = [Node(seed, writer, reader, cleaner) for seed in range(4)]
     for node in nodes:
-        for _ in range(250):
+        for _ in range(200):
             node.interrupt_storage()
             node.interrupt_api()
-            for _ in range(10):
+            for _ in range(20):
                 node.step()
                 node.read()
     return nodes

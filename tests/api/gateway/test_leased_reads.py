@@ -261,3 +261,37 @@ def test_a_gateway_that_was_closed_before_it_served_sends_nothing(at_leader: Any
         assert (waiting.done(), leader.consensus.sent) == (True, [])
 
     at_leader(scenario)
+
+
+@pytest.mark.parametrize(("committed", "written", "indexes"), [(6, b"a", [6]), (5, b"b", [0]), (5, b"a", [0, 6])])
+def test_a_lone_miss_is_sent_at_once_and_sees_earlier_writes(
+    at_leader: Any, committed: int, written: bytes, indexes: list[int]
+) -> None:
+    async def scenario(leader: Leader) -> None:
+        leader.publish(LONG_US, 6, [written], committed)
+        results: list[Any] = []
+        leader.gateway.submit_read([b"a"], LINEARIZABLE, lambda values, _: results.append(values.found))
+        for expected in indexes:
+            number, index, *_ = leader.storage.take(ipc.Read)
+            assert (index, results) == (expected, [])
+            leader.storage.send(ipc.Values, number, index or 5, index or 5, [[b"v", index or 5]])
+            await turn()
+        assert [tuple(value) for (value,) in results] == [(b"v", indexes[-1] or 5)]
+
+    at_leader(scenario)
+
+
+def test_only_the_first_of_several_bursts_of_misses_is_split(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        sizes = []
+        for _ in range(3):
+            for key in (b"a", b"b", b"c"):
+                leader.gateway.submit_read([key], STALE, lambda *_: None)
+            await turn()
+            while leader.storage.sent:
+                sent = leader.storage.sent.pop(0)
+                leader.storage.send(ipc.Values, sent.batch, 5, 5, [None] * len(sent.keys))
+                sizes.append(len(sent.keys))
+        assert sizes == [1, 2, 3, 3]
+
+    at_leader(scenario)

@@ -154,6 +154,11 @@ def an_uncached_read_ignores_the_marks(patches: Patches) -> None:
 
 
 @path_bug()
+def a_lone_uncached_read_forgets_its_index(patches: Patches) -> None:
+    patches.edit(ReadBatcher, "_fetch_at_once", "(ReadIndex(0, 0), leased)", "(ReadIndex(0, 0), None)")
+
+
+@path_bug()
 def a_missing_key_goes_by_its_mark(patches: Patches) -> None:
     """An append creates its key without a mark, and clients rely on the revision of such a read."""
     patches.edit(SharedLease, "are_current", "value is None or (len(value)", "(len(value or ())")

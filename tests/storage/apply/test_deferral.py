@@ -40,7 +40,7 @@ class Follower:
         monkeypatch.setattr(process, "monotonic_ns", lambda: self.now_ns)
         monkeypatch.setattr(process, "_IDLE_NS", NS_PER_MS)
         monkeypatch.setattr(slices, "clock", lambda: 0)
-        memory = mmap.mmap(-1, node.node.config.cache_bytes)
+        memory = mmap.mmap(-1, limits.MIB)
         self.node, self.cache = node, CacheReader(memory)
         self.engine = Engine(node.node.database_dir, node.node.config.storage)
         self.storage = process.StorageProcess(node.node, self.engine, node.context, cache_memory=memory)
@@ -157,6 +157,6 @@ def test_no_more_is_deferred_than_a_read_may_wait_for(took_ns: int, deferred: in
 def test_old_versions_do_not_evict_the_data_of_a_follower(follower: Follower) -> None:
     for _ in range(3 * len(follower.cache.memory) // 16_000):
         follower.send(put(bytes(16_000), b"quote"))
-        follower.run_until(lambda: not follower.storage._scheduler.busy)
+        follower.storage.run_once()
     follower.send(put(b"last", b"quote"), ipc.Entries)
     assert follower.cache.lookup([b"k"], follower.sent, 0)[0] == [(b"old", 1)]

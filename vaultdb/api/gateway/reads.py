@@ -57,6 +57,7 @@ deadline. Its rejection, which states the reason, then arrives before the check 
 """
 
 _UNCONFIRMED = "no leader confirmed the read in time"
+_NO_INDEX = ReadIndex(0, None)
 
 _make_tuple = tuple.__new__
 """Creates a named tuple from all its fields. That takes half as long as calling the class, which runs Python code."""
@@ -90,6 +91,7 @@ class ReadBatcher:
         """How long to wait for a read index before asking again. By then, consensus would have rejected the first query
         if there were no leader.
         """
+        self._timeout_ns = settings.request_timeout_ms * NS_PER_MS
         self._applied = applied
         self._cache = cache
         self._lease = lease
@@ -111,6 +113,8 @@ class ReadBatcher:
         commit index rises above this value, later reads ask consensus at once instead of waiting, because commits may
         be stalled, for example by full disks on a majority of nodes.
         """
+        self._was_alone = False
+        """Whether no other read was in flight when the latest one was submitted."""
         self.in_flight = 0
         self.failed = 0
         self.cached = 0
@@ -160,7 +164,11 @@ class ReadBatcher:
         return values
 
     def submit(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
-        """Add a read to the current batch. `callback` is called once, after this method has returned."""
+        """Add a read to the current batch. `callback` is called once, after this method has returned.
+
+        While reads arrive one at a time, waiting for a batch would only cost two iterations of the event loop, so a
+        cache miss goes to storage at once.
+        """
         self._counters.reads += len(keys)
         self._sampler.countdown -= len(keys)
         if self._sampler.countdown < 0:
@@ -169,7 +177,10 @@ class ReadBatcher:
         read = ClientRead(
             keys, level, callback, self._counters.read_times[level.name], monotonic_ns(), CURRENT_TIMER.get()
         )
-        (self._waiting[level.max_staleness_ms] if level.needs_consensus else self._local).append(read)
+        was_alone, self._was_alone = self._was_alone, self.in_flight == 1
+        if not (was_alone and self._was_alone and self._fetch_at_once(read)):
+            (self._waiting[level.max_staleness_ms] if level.needs_consensus else self._local).append(read)
+            self._flush_soon()
 
     def probe(self, deadline_ns: int, key: bytes = READY_KEY) -> asyncio.Future[ReadValues]:
         """Start a linearizable read that bypasses the cache, to check that the node works. It is not counted as a
@@ -195,7 +206,7 @@ class ReadBatcher:
                 lambda error: resolve(future, None, error()),
             )
         else:
-            future.set_result(ReadIndex(0, None))
+            future.set_result(_NO_INDEX)
         return future
 
     def no_state_error(self) -> Unavailable:
@@ -222,7 +233,7 @@ class ReadBatcher:
         """
         if self._local:
             reads, self._local = self._local, []
-            self._serve(reads, ReadIndex(0, None), deadline_ns)
+            self._serve(reads, _NO_INDEX, deadline_ns)
         if not self._waiting:
             return
         if NO_BOUND in self._waiting and self._lease is not None:
@@ -255,7 +266,25 @@ class ReadBatcher:
         if self._lease is None or (index := self._lease.index(boot_ns() // NS_PER_US)) is None:
             return None
         committed = self._lease.committed
-        return None if index > committed == self._stalled_commit else ReadIndex(index, 0, index <= committed)
+        if index > committed == self._stalled_commit:
+            return None
+        return _make_tuple(ReadIndex, (index, 0, index <= committed))
+
+    def _fetch_at_once(self, read: ClientRead) -> bool:
+        """Send a read to storage if it misses the cache and need not ask consensus. Return whether it was sent."""
+        level, index, lease = read.level, _NO_INDEX, self._lease
+        if self._cache is None or self._cache.lookup(read.keys, 0, 0) is not None:
+            return False
+        if level.name in CONSENSUS_LEVELS:
+            if level != LINEARIZABLE or lease is None or (leased := self._leased_index()) is None:
+                return False
+            lease.record_read(boot_ns() // NS_PER_US)
+            self.local += len(read.keys)
+            index, read.skipped_index = (leased, None) if leased.is_committed else (ReadIndex(0, 0), leased)
+        if read.stages is not None:
+            read.stages.enter(STORAGE, read.started_ns)
+        self._query_storage(read.started_ns + self._timeout_ns, [read], index, level.min_revision)
+        return True
 
     def _fetch_uncached(self, reads: list[ClientRead], index: ReadIndex, deadline_ns: int) -> list[ClientRead]:
         """Fetch the values that are not cached without waiting for the commit of `index`, which probably concerns other
@@ -425,7 +454,8 @@ class ReadBatcher:
             if read.keys and not found:
                 retries.append(read)
             else:
-                completed.append((read, ReadValues(found, reply.revision, reply.applied_index, index.age_ms)))
+                values = _make_tuple(ReadValues, (found, reply.revision, reply.applied_index, index.age_ms))
+                completed.append((read, values))
         if retries:
             self._serve(retries, index, deadline_ns)
         self._complete(completed)

@@ -69,6 +69,8 @@ class CachedStore:
 
     def read_within(self, bytes_max: int, keys: Sequence[bytes]) -> list[Versioned | None]:
         """Read for the api: return the values of as many leading keys as fit into `bytes_max`, but at least one."""
+        if len(keys) == 1:
+            return self.read(keys)
         found: list[Versioned | None] = []
         count = _FIRST_KEYS
         while len(found) < len(keys):
