@@ -153,7 +153,7 @@ def an_uncached_read_ignores_the_marks(patches: Patches) -> None:
     patches.setattr(ReadBatcher, "_are_current", lambda *_: True)
 
 
-@path_bug()
+@path_bug(pinned=2)
 def a_lone_uncached_read_forgets_its_index(patches: Patches) -> None:
     patches.edit(ReadBatcher, "_fetch_at_once", "(ReadIndex(0, 0), leased)", "(ReadIndex(0, 0), None)")
 
