@@ -153,6 +153,11 @@ def an_uncached_read_ignores_the_marks(patches: Patches) -> None:
     patches.setattr(ReadBatcher, "_are_current", lambda *_: True)
 
 
+@path_bug(pinned=2)
+def a_lone_uncached_read_forgets_its_index(patches: Patches) -> None:
+    patches.edit(ReadBatcher, "_fetch_at_once", "(ReadIndex(0, 0), leased)", "(ReadIndex(0, 0), None)")
+
+
 @path_bug()
 def a_missing_key_goes_by_its_mark(patches: Patches) -> None:
     """An append creates its key without a mark, and clients rely on the revision of such a read."""
