@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks VaultDB's promises on five nodes of this checkout, in about three minutes: `./test_cluster.sh --help`.
+# Checks VaultDB's promises on five nodes of this checkout, in about four minutes: `./test_cluster.sh --help`.
 #
 # The shell runs only the next line. The rest is Python, so that it can install its packages as launcher.py does.
 '''exec' python3 "$0" "$@"

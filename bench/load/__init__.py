@@ -7,7 +7,8 @@ Each generator answers a different question:
     steady.py   How long does a fault interrupt service? Writes and reads at a low fixed rate, with retries.
     ledger.py   Is every value correct? Overwrites keys, and tracks which values each may have.
 
-Other loads at a fixed rate, including steady.py, get their times from `paced.schedule`.
+Other loads at a fixed rate, including steady.py, get their times from `paced.schedule`. counters.py has steady loads
+of increments, over HTTP and through the Python client.
 
 dialects.py encodes requests for VaultDB, etcd (with grpc.py) and Redis. retrying_client.py retries a request on other
 nodes. sse.py reads one watch, and watcher.py resumes a watch across nodes. messages.py and mutations.py produce

@@ -144,9 +144,10 @@ class RespDialect:
 
     def __init__(self, level: str = "linearizable") -> None:
         self.greeting = "SELECT 2\r\n" if level == "stale" else ""
+        self._read = ("VAULT.TXN", "THEN", "GET") if level == "log" else ("GET",)
 
     def read(self, key: str) -> bytes:
-        return redis_command("GET", key)
+        return redis_command(*self._read, key)
 
     def write(self, keys: Sequence[str]) -> bytes:
         if len(keys) == 1:

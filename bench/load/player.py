@@ -8,6 +8,7 @@ stores are left the same share of the cores. client_player.py replays calls of a
 from __future__ import annotations
 
 import json
+import math
 import os
 import struct
 import subprocess
@@ -17,6 +18,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any, NamedTuple, Protocol
+
+import psutil
 
 _HEAD = struct.Struct("=II")
 _RESULT = 0xFFFFFFFF
@@ -68,6 +71,8 @@ class PlayResult(NamedTuple):
     """The number of all replies, including those before and after the measured time."""
     faults: list[str]
     """Messages about requests that were refused or got a wrong reply."""
+    busy: float = math.nan
+    """The share of the run in which the cores were not idle, whichever program used them."""
 
     @property
     def answered(self) -> int:
@@ -134,7 +139,7 @@ class RequestTape:
         self._file.flush()
 
     def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
-        output = _run([self._program, self._file.name, *self._options, seconds, begin, *ports])
+        output, busy = _run([self._program, self._file.name, *self._options, seconds, begin, *ports])
         at, faults = 0, []
         while True:
             number, size = _HEAD.unpack_from(output, at)
@@ -144,7 +149,7 @@ class RequestTape:
                 break
             if self._expected[number] not in answer:
                 faults.append(f"a wrong answer: {answer[:_SHOWN_BYTES]!r}")
-        return _parse_result(json.loads(answer), faults)
+        return _parse_result(json.loads(answer), faults, busy)
 
 
 class CallTape:
@@ -163,19 +168,24 @@ class CallTape:
     def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
         script = Path(__file__).parent / "client_player.py"
         line = [sys.executable, "-P", script, self._file.name, *self._options, seconds, begin, *ports]
-        return _parse_result(json.loads(_run(line, self._environment)), [])
+        output, busy = _run(line, self._environment)
+        return _parse_result(json.loads(output), [], busy)
 
 
-def _run(line: Sequence[Any], environment: Mapping[str, str] | None = None) -> bytes:
+def _run(line: Sequence[Any], environment: Mapping[str, str] | None = None) -> tuple[bytes, float]:
+    """Run a load generator. Return its output, and the busy share of the cores that this process may use."""
+    psutil.cpu_percent(percpu=True)  # The next call reports the time since this one.
     done = subprocess.run([str(part) for part in line], capture_output=True, env=environment)
+    percents = psutil.cpu_percent(percpu=True)
     if done.returncode:
         raise OSError(done.stderr.decode().strip())
-    return done.stdout
+    if len(cores := os.sched_getaffinity(0)) < len(percents):
+        percents = [percent for core, percent in enumerate(percents) if core in cores] or percents
+    return done.stdout, sum(percents) / len(percents) / 100
 
 
-def _parse_result(found: dict[str, Any], faults: list[str]) -> PlayResult:
+def _parse_result(found: dict[str, Any], faults: list[str], busy: float) -> PlayResult:
     if found["failed"]:
         faults = [f"{found['failed']:,} requests failed: {found['failure'][:_SHOWN_BYTES]}", *faults]
-    return PlayResult(
-        {int(kind): Latencies(*times) for kind, times in found["kinds"].items()}, found["seconds"], found["all"], faults
-    )
+    kinds = {int(kind): Latencies(*times) for kind, times in found["kinds"].items()}
+    return PlayResult(kinds, found["seconds"], found["all"], faults, busy)

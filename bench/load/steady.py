@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -210,26 +209,6 @@ class Writer(SteadyLoad):
         _, key, value = prepared
         self.acknowledged[key] = value
         self.latest = key, value
-
-
-class Incrementer(Writer):
-    """Increments a new counter with each request, and retries with an idempotency key. Each counter must end at 1, so
-    `lost_writes` also finds the writes that were executed twice.
-    """
-
-    wrong_replies = 0
-
-    def _prepare(self, number: int) -> tuple[str, str, str]:
-        return "POST", f"counter/{number}", "1"
-
-    async def _send(self, connection: Connection, method: str, key: str, value: str) -> Response:
-        body = f'{{"by": {value}}}'.encode()
-        response = await connection.request(method, f"/key/{key}/increment", body, (("Idempotency-Key", key),))
-        if response.status == 200:
-            self.wrong_replies += str(json.loads(response.body).get("value")) != value
-        else:
-            self.wrong_replies += response.status not in (429, 503, 504, 507)
-        return response
 
 
 class Reader(SteadyLoad):

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from itertools import product
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from bench.faults.leader_faults import killed
-from bench.faults.prevote import isolate_and_return
+from bench.faults.prevote import ReturnRound, isolate_and_return
 from bench.faults.process_kills import PROCESSES, wait_until_served
 from bench.harness.cluster import LocalCluster, kill_now
 from bench.harness.nodes import StandaloneCluster
-from bench.load.steady import Incrementer, Reader, lost_writes, running
 from bench.promises.report import Result, Violation
+from bench.promises.safety import CheckedLoad
 from vaultdb.errors import Unknown
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
-_RATE = 100
-"""The number of writes per second, and also that of reads."""
 ROUNDS = 3
 _SETTLE_MS = 500
 _HOLD_MS = 2_000
+_FROZEN_MS = 3_000
+_MINORITY_ATTEMPTS = 5
 _ELECTION_TIMEOUT_MS = 600
 _PARTITION_TIMEOUTS = 3
 """The length of a partition, and of the measurement after it, in election timeouts."""
@@ -31,43 +31,14 @@ FAILOVER_ROWS = tuple(
 )
 QUORUM_ROWS = (
     ("Two of five nodes may fail", "the leader and a follower are killed"),
-    ("A minority accepts no write", "a third node is killed, and the other two get writes"),
+    ("A minority accepts no write", "a third node is frozen and later killed, and the other two get writes"),
 )
 PREVOTE_ROWS = (
     ("PreVote makes recovery 70% faster", f"a node returns from a partition, the median pause of {ROUNDS}"),
 )
-AVAILABILITY_ROWS = (("99.9% availability, with automatic recovery", "six processes and two nodes are killed"),)
-
-
-class CheckedLoad:
-    """Increments counters and reads them linearizably, at a fixed rate."""
-
-    def __init__(self, cluster: LocalCluster) -> None:
-        self._cluster = cluster
-        self.writer = Incrementer(cluster, _RATE, avoids_failed_nodes=True)
-        self.reader = Reader(cluster, _RATE, self.writer, avoids_failed_nodes=True)
-
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        """Run the load during the block. Raises TimeoutError unless it is served both before and afterwards."""
-        with running(self.writer, self.reader):
-            self.wait_for_success()
-            yield
-            self.wait_for_success()
-
-    def wait_for_success(self) -> None:
-        for load in (self.writer, self.reader):
-            load.wait_for_success(monotonic_ns())
-
-    def verify(self) -> None:
-        """Raise Violation if a write or a read went wrong, or TimeoutError if the nodes do not reach the same state."""
-        self._cluster.digests()
-        if wrong := lost_writes(self._cluster, self.writer):
-            raise Violation(f"acknowledged writes were lost or executed twice: {len(wrong):,}, including {wrong[0]}")
-        if self.writer.wrong_replies:
-            raise Violation(f"{self.writer.wrong_replies:,} increments got a wrong reply")
-        if self.reader.stale:
-            raise Violation(f"{self.reader.stale:,} linearizable reads returned a wrong value")
+AVAILABILITY_ROWS = (
+    ("99.9% availability, with automatic recovery", "six processes and two nodes are killed, and two nodes frozen"),
+)
 
 
 def failover() -> Iterator[Result]:
@@ -96,29 +67,60 @@ def quorum() -> Iterator[Result]:
             sleep_ms(_HOLD_MS)
         if unserved := load.writer.given_up + load.reader.given_up:
             raise Violation(f"{unserved:,} requests were not served by the remaining three nodes")
-        # The new leader stays in the minority, because it is the node that is most likely to accept a write.
-        leader = cluster.leader()
-        third, follower = set(range(cluster.nodes)) - {leader, *dead}
-        cluster.kill(third)
-        refused = [node for node in (leader, follower) if _is_write_refused(cluster, node)]
-        for node in (third, *dead):
-            cluster.restart(node)
-        for node in refused:
-            wait_until_served(cluster, node)
-            if cluster.get(node, f"minority/{node}") is not None:
-                raise Violation(f"node{node} refused a write that was then executed")
+        survivors = sorted(set(range(cluster.nodes)) - set(dead))
+        load.verify(survivors)
+        counts = f"{len(load.writer.times):,} writes, {len(load.reader.times):,} reads"
+        yield Result(f"no write lost or repeated ({counts})", is_met=True)
+        result = _minority(cluster, survivors)
         with load.running():
             cluster.leader_of_all()
         load.verify()
-    counts = f"{len(load.writer.times):,} writes, {len(load.reader.times):,} reads"
-    yield Result(f"no write lost or repeated ({counts})", is_met=True)
-    yield Result("none acknowledged", is_met=True)
+    yield result
 
 
-def _is_write_refused(cluster: LocalCluster, node: int) -> bool:
+def _minority(cluster: LocalCluster, survivors: list[int]) -> Result:
+    """Write to two of three nodes while the third is frozen, and again after it is killed. Then restart all dead nodes.
+
+    A leader that sees a connection close refuses writes before Raft gets them, so only a frozen node tests the rule for
+    commits. The leader stays in the minority, and must get the write before it steps down.
+    """
+    refused: list[tuple[int, str]] = []
+
+    def roles() -> list[int]:
+        for node in survivors:
+            wait_until_served(cluster, node)
+        leader = cluster.leader()
+        return [leader, *(node for node in survivors if node != leader)]
+
+    def may_commit(node: int) -> bool:
+        key = f"minority/{node}/{monotonic_ns()}"
+        if is_refused := _is_write_refused(cluster, node, key):
+            refused.append((node, key))
+        return not is_refused
+
+    with ThreadPoolExecutor() as pool:
+        for _ in range(_MINORITY_ATTEMPTS):
+            *minority, third = roles()
+            with cluster.paused(third):
+                was_proposed, _ = pool.map(may_commit, minority)
+            if was_proposed:
+                break
+        *minority, third = roles()
+        cluster.kill(third)
+        list(pool.map(may_commit, minority))
+    for node in (third, *(set(range(cluster.nodes)) - set(survivors))):
+        cluster.restart(node)
+    for node, key in refused:
+        wait_until_served(cluster, node)
+        if cluster.get(node, key) is not None:
+            raise Violation(f"node{node} refused a write that was then executed")
+    return Result("none acknowledged" if was_proposed else "invalid (the leader proposed no write)", was_proposed)
+
+
+def _is_write_refused(cluster: LocalCluster, node: int, key: str) -> bool:
     """Write to a node of a minority. Return False if the outcome is unknown, and raise Violation if it succeeds."""
     with suppress(Unknown):
-        status = cluster.put(node, f"minority/{node}", "1").status
+        status = cluster.put(node, key, "1").status
         if status < 300:
             raise Violation(f"node{node} acknowledged a write without a majority")
         return status != 504
@@ -126,13 +128,18 @@ def _is_write_refused(cluster: LocalCluster, node: int) -> bool:
 
 
 def prevote() -> Iterator[Result]:
-    with_ms, without_ms = _return_gap_ms(pre_vote=True), _return_gap_ms(pre_vote=False)
-    gain = 1 - with_ms / without_ms
+    """A new term misses the promise. It is no violation, because a busy machine can also cause an election."""
+    rounds, without = _return_rounds(pre_vote=True), _return_rounds(pre_vote=False)
+    with_ms, without_ms = (statistics.median(one.gap_ms for one in each) for each in (rounds, without))
+    undisturbed_ms = statistics.median(one.baseline_ms for one in rounds)
+    gain, terms = 1 - with_ms / without_ms, sum(one.terms for one in rounds)
     change = f"{abs(gain):.0%} {'faster' if gain >= 0 else 'slower'}"
-    yield Result(f"{change} ({with_ms:,.0f} ms against {without_ms:,.0f} ms)", gain >= 0.7)
+    term = f"the term rose by {terms}" if terms else "same term"
+    pauses = f"{with_ms:,.0f} ms against {without_ms:,.0f} ms, undisturbed {undisturbed_ms:,.0f} ms"
+    yield Result(f"{change}, {term} ({pauses})", gain >= 0.7 and not terms)
 
 
-def _return_gap_ms(*, pre_vote: bool) -> float:
+def _return_rounds(*, pre_vote: bool) -> list[ReturnRound]:
     with StandaloneCluster(settings={"raft.pre_vote": str(pre_vote).lower()}, is_relayed=True) as cluster:
         load = CheckedLoad(cluster)
         with load.running():
@@ -141,21 +148,43 @@ def _return_gap_ms(*, pre_vote: bool) -> float:
                 for _ in range(ROUNDS)
             ]
         load.verify()
-    return statistics.median(one.gap_ms for one in rounds)
+    return rounds
 
 
 def availability() -> Iterator[Result]:
-    """Kill each process and then the whole node, on a follower and on the leader. The cluster must restart them."""
+    """Kill each process and then the whole node, on a follower and on the leader. The cluster must restart them. Then
+    freeze a follower and the leader, whose connections stay open.
+    """
     with LocalCluster(settings={"cluster.self_healing": "true"}) as cluster:
-        load = CheckedLoad(cluster)
+        load = CheckedLoad(cluster, by_client=True)
         with load.running():
-            for process, offset in product((*PROCESSES, None), (1, 0)):
-                sleep_ms(_HOLD_MS)
-                node = (cluster.leader_of_all() + offset) % cluster.nodes
-                kill_now(cluster.pids(node), process)
-                wait_until_served(cluster, node)
+            for process in (*PROCESSES, None):
+                for node in _follower_and_leader(cluster):
+                    kill_now(cluster.pids(node), process)
+            for node in _follower_and_leader(cluster):
+                with cluster.paused(node):
+                    sleep_ms(_FROZEN_MS)
         load.verify()
     times = [*load.writer.times, *load.reader.times]
     total = len(times) + load.writer.given_up + load.reader.given_up
     timely = sum(ended_ns - begun_ns <= NS_PER_S for begun_ns, ended_ns in times)
     yield Result(f"{timely / total:.2%} answered within 1 s ({timely:,} of {total:,})", timely >= 0.999 * total)
+
+
+def _follower_and_leader(cluster: LocalCluster) -> Iterator[int]:
+    """Yield the follower that serves the most reads and then the leader, and wait after each until it has recovered.
+
+    The clients would not notice a fault of a follower that none of them uses.
+    """
+
+    def reads() -> list[int]:
+        return [cluster.status(node)["api"]["reads_total"] for node in range(cluster.nodes)]
+
+    for is_leader in (False, True):
+        before = reads()
+        sleep_ms(_HOLD_MS)
+        leader = cluster.leader_of_all()
+        _, follower = max((count - before[node], node) for node, count in enumerate(reads()) if node != leader)
+        node = leader if is_leader else follower
+        yield node
+        wait_until_served(cluster, node)

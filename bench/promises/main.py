@@ -1,4 +1,4 @@
-"""Checks every figure that VaultDB promises, on five nodes of its own. It takes about three minutes.
+"""Checks every figure that VaultDB promises, on five nodes of its own. It takes about four minutes.
 
     ./test_cluster.sh [--strict] [--json] [--only CHECK ...]     measures this checkout as it is
     python -m bench promises [the same options]                  measures its compiled copy
@@ -54,9 +54,9 @@ class Check(NamedTuple):
 CHECKS = {
     "speed": Check("Measuring rates and latencies", speed.ROWS, speed.measure),
     "failover": Check("Killing and freezing leaders", faults.FAILOVER_ROWS, faults.failover),
-    "quorum": Check("Killing two nodes, and then a third", faults.QUORUM_ROWS, faults.quorum),
+    "quorum": Check("Killing two nodes, and then freezing and killing a third", faults.QUORUM_ROWS, faults.quorum),
     "prevote": Check("Cutting off a follower, with and without PreVote", faults.PREVOTE_ROWS, faults.prevote),
-    "availability": Check("Killing processes and nodes", faults.AVAILABILITY_ROWS, faults.availability),
+    "availability": Check("Killing and freezing nodes", faults.AVAILABILITY_ROWS, faults.availability),
 }
 
 

@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from bench.faults.process_kills import wait_until_served
-from bench.harness.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster, wait_until
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -35,25 +36,29 @@ from bench.perf.ycsb.rows import (
     YcsbRow,
 )
 from bench.promises.report import MissingTool, Overloaded, Result, Violation
+from bench.promises.safety import verify_overwrites
 from vaultdb.cli.data.workloads import READ, UPDATE
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 READS = "C"
 """The YCSB workload that only reads."""
 RATE_S, SINGLE_S, STEADY_S = 4.0, 2.0, 8.0
-"""The durations of a full load, of one client's load, and of the steady load."""
+"""The durations of a full load of reads, of one client's load, and of the steady load."""
+WRITE_RATE_S = 12.0
+"""The duration of a full load of writes: the default `storage.flush_interval_ms`, and time for the flush itself."""
 _SINGLE_UNCACHED_READS = 2_000
 _UNSERVED = re.compile(r"[\d,]+ requests failed: (HTTP/1.1 (429|503|504)|-(TRYAGAIN|CLUSTERDOWN|UNKNOWN (?!internal)))")
 
 _WRITES, _CACHED, _WRITE = "10,000 writes a second", "A cached read under 1 ms", "A write within 15 ms"
-_UNCACHED = "A read from RocksDB under 2 ms"
+_UNCACHED, _FOLLOWERS = "A read from RocksDB under 2 ms", "Follower reads give 15 times the throughput"
 _SINGLE, _STEADY = "one client: at a follower", "steady load: 2,000 reads and 200 writes a second"
 ROWS = (
     (_WRITES, "asynchronous: 256 connections to the leader"),
     (_WRITES, "pipelined: committed, 64 pipelines of 16"),
     (_WRITES, "one at a time: committed, 256 connections to the leader"),
     ("150,000 reads a second", "pipelined: linearizable, 64 pipelines of 16 to five nodes"),
-    ("Follower reads give 15 times the throughput", "64 connections, against reads through the leader's log"),
+    (_FOLLOWERS, "one at a time: 64 connections, against reads through the leader's log"),
+    (_FOLLOWERS, "pipelined: 64 pipelines of 16, against reads through the leader's log"),
     *((promise, load) for promise in (_CACHED, _UNCACHED, _WRITE) for load in (_SINGLE, _STEADY)),
 )
 
@@ -83,6 +88,18 @@ class LoadedCluster:
             wait_until_served(self.cluster, node)
         return int(self.cluster.full_status(0)["revision"])
 
+    def storage_figures(self, name: str) -> list[Any]:
+        """Return a field of the storage process's status for each node."""
+        return [self.cluster.full_status(node)["storage"][name] for node in range(self.cluster.nodes)]
+
+    def flushes(self) -> int:
+        return sum(counters["flushes_total"] for counters in self.storage_figures("counters"))
+
+    def wait_until_flushed(self) -> None:
+        """Wait until every node has flushed the writes that have been applied so far."""
+        index = max(self.storage_figures("applied_index"))
+        wait_until(lambda: min(self.storage_figures("flushed_index")) >= index, "all nodes flush", poll_ms=200)
+
     def tape(
         self, setup: ClientSetup, work: str | list[WorkloadOperation], dialect: Dialect | None = None
     ) -> RequestTape:
@@ -102,7 +119,7 @@ class LoadedCluster:
             raise Violation(wrong[0])
         if played.faults:
             self.applied_revision()  # The cluster must recover.
-            raise Overloaded(played.faults[0].partition(":")[0])
+            raise Overloaded(f"{played.faults[0].partition(':')[0]} ({_busy(played)})")
         return played
 
     def run(self, setup: ClientSetup, work: str | list[WorkloadOperation], seconds: float) -> PlayResult:
@@ -127,48 +144,63 @@ def measure() -> Iterator[Result]:
         yield _write_rate(loaded, HTTP_LEADER, HttpQueuedDialect())
         yield _write_rate(loaded, REDIS_PIPELINED)
         yield _write_rate(loaded, HTTP_LEADER)
-        yield _rate(loaded.run(REDIS_PIPELINED, READS, RATE_S).per_second, 150_000)
-        yield _follower_reads(loaded)
+        reads = loaded.run(REDIS_PIPELINED, READS, RATE_S)
+        verify_overwrites(loaded.cluster, range(loaded.cluster.nodes))  # The loads never change a key's value.
+        yield _rate(reads.per_second, 150_000, _busy(reads))
+        yield _follower_reads(loaded, HTTP, HttpDialect("log"))
+        yield _follower_reads(loaded, REDIS_PIPELINED, RespDialect("log"))
         yield _latency(loaded.run(HTTP_SINGLE, READS, SINGLE_S), READ, 1)
         steady = loaded.run(HTTP_STEADY, FIXED, STEADY_S)
         yield _latency(steady, READ, 1)
+        single_writes = loaded.run(HTTP_SINGLE, PUT, SINGLE_S)  # The nodes still have their default settings.
         yield from _uncached_reads(loaded)
-        yield _latency(loaded.run(HTTP_SINGLE, PUT, SINGLE_S), UPDATE, 15)
+        yield _latency(single_writes, UPDATE, 15)
         yield _latency(steady, UPDATE, 15)
 
 
 def _write_rate(loaded: LoadedCluster, setup: ClientSetup, dialect: Dialect | None = None) -> Result:
     """Count the writes by the revisions that they add, over the time until all nodes have applied them."""
     tape, term = loaded.tape(setup, PUT, dialect), loaded.cluster.full_status(0)["term"]
+    loaded.wait_until_flushed()
+    flushes = loaded.flushes()
     before, begun_ns = loaded.applied_revision(), monotonic_ns()
-    acknowledged = loaded.play(setup, tape, RATE_S).answers
-    applied = loaded.applied_revision() - before
+    played = loaded.play(setup, tape, WRITE_RATE_S)
+    acknowledged, applied = played.answers, loaded.applied_revision() - before
     seconds = (monotonic_ns() - begun_ns) / NS_PER_S
+    flushes = loaded.flushes() - flushes
     # Asynchronous writes are guaranteed only as long as the leader stays the same.
     may_differ = isinstance(dialect, HttpQueuedDialect) and loaded.cluster.full_status(0)["term"] != term
     if applied != acknowledged and not may_differ:
         raise Violation(f"{acknowledged:,} writes were acknowledged, but {applied:,} were applied")
-    return _rate(applied / seconds, 10_000)
+    return _rate(applied / seconds, 10_000, f"{flushes / loaded.cluster.nodes:.1f} flushes per node, {_busy(played)}")
 
 
-def _follower_reads(loaded: LoadedCluster) -> Result:
-    local = loaded.play(HTTP, loaded.tape(HTTP, READS), RATE_S, loaded.followers()).per_second
-    through_log = loaded.tape(HTTP, READS, HttpDialect("log"))
-    logged = loaded.play(HTTP, through_log, RATE_S, [loaded.cluster.leader()]).per_second
+def _follower_reads(loaded: LoadedCluster, setup: ClientSetup, through_log: Dialect) -> Result:
+    plays = (
+        loaded.play(setup, loaded.tape(setup, READS), RATE_S, loaded.followers()),
+        loaded.play(setup, loaded.tape(setup, READS, through_log), RATE_S, [loaded.cluster.leader()]),
+    )
+    local, logged = (played.per_second for played in plays)
     if not logged:
-        return Result("no reply in time", is_met=False)
-    return Result(f"{local / logged:.1f} times ({local:,.0f}/s against {logged:,.0f}/s)", local >= 15 * logged)
+        return Result(f"no reply in time ({_busy(*plays)})", is_met=False)
+    details = f"{local:,.0f}/s against {logged:,.0f}/s, {_busy(*plays)}"
+    return Result(f"{local / logged:.1f} times ({details})", local >= 15 * logged)
 
 
 def _uncached_reads(loaded: LoadedCluster) -> Iterator[Result]:
-    """Restart the nodes, which empties their caches and memtables, and then use no key twice."""
+    """Restart the nodes, which empties their caches and memtables, and then use no key twice.
+
+    The scrubber is off from then on, because it would fill the caches again.
+    """
     cluster = loaded.cluster
     cluster.stop()
+    with cluster.config_path.open("a", encoding="utf-8") as config:
+        config.write("[storage]\nscrub_bytes_per_s = 0\n")
     cluster.start()
     loaded.applied_revision()
 
     def cache_misses() -> int:
-        return sum(cluster.full_status(node)["storage"]["cache"]["misses"] for node in range(cluster.nodes))
+        return sum(cache["misses"] for cache in loaded.storage_figures("cache"))
 
     first, others = loaded.keys[:_SINGLE_UNCACHED_READS], loaded.keys[_SINGLE_UNCACHED_READS:]
     single = [WorkloadOperation(READ, key) for key in first]
@@ -184,11 +216,15 @@ def _uncached_reads(loaded: LoadedCluster) -> Iterator[Result]:
             yield _latency(played, READ, 2)
 
 
-def _rate(per_second: float, promised: int) -> Result:
-    return Result(f"{int(per_second):,}/s", per_second >= promised)
+def _rate(per_second: float, promised: int, details: str) -> Result:
+    return Result(f"{int(per_second):,}/s ({details})", per_second >= promised)
 
 
 def _latency(played: PlayResult, kind: str, promised_ms: float) -> Result:
     if (times := played.kinds.get(KINDS.index(kind))) is None:
-        return Result("no reply in time", is_met=False)
-    return Result(f"{times.p50_ms:.2f} ms (p99 {times.p99_ms:.1f} ms)", times.p50_ms < promised_ms)
+        return Result(f"no reply in time ({_busy(played)})", is_met=False)
+    return Result(f"{times.p50_ms:.2f} ms (p99 {times.p99_ms:.1f} ms, {_busy(played)})", times.p50_ms < promised_ms)
+
+
+def _busy(*plays: PlayResult) -> str:
+    return f"cores {' and '.join(f'{played.busy:.0%}' for played in plays)} busy"

@@ -6,14 +6,20 @@ import json
 import shutil
 import sys
 from collections.abc import Iterator
+from itertools import count, islice
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from bench import publish
-from bench.harness import tables
+from bench.faults.prevote import ReturnRound
+from bench.harness import builds, tables
 from bench.perf import capacity
 from bench.promises import faults, main, report, speed
 from bench.promises.report import Machine, MissingTool, Result, Violation
+from tests.bench.promise_bugs import BUGS
 
 
 @pytest.mark.parametrize(
@@ -69,15 +75,82 @@ def test_the_sizing_page_has_the_table_of_cpu_times() -> None:
     assert tables.find(page.read_text(encoding="utf-8"))[tables.row(capacity.COLUMNS)]
 
 
-@pytest.mark.long
-@pytest.mark.system
-@pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
-@pytest.mark.parametrize("name", ["speed", "failover", "prevote", "availability"])
-def test_a_shortened_check_measures_all_its_rows(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for constant, value in {"KEYS": 5_000, "RATE_S": 0.5, "SINGLE_S": 0.5, "STEADY_S": 0.5}.items():
-        monkeypatch.setattr(speed, constant, value)
+@pytest.mark.parametrize(("gap_ms", "terms", "is_met"), [(30, 0, True), (30, 1, False), (200, 0, False)])
+def test_prevote_needs_a_short_pause_and_the_same_term_in_every_round(
+    monkeypatch: pytest.MonkeyPatch, gap_ms: int, terms: int, *, is_met: bool
+) -> None:
+    rounds = {
+        True: [ReturnRound(20, gap_ms, leader_changed=False, terms=rise) for rise in (0, terms, 0)],
+        False: [ReturnRound(25, 500, leader_changed=True, terms=4)],
+    }
+    monkeypatch.setattr(faults, "_return_rounds", lambda pre_vote: rounds[pre_vote])
+    (result,) = faults.prevote()
+    assert result.is_met == is_met
+    assert f"{gap_ms} ms against 500 ms, undisturbed 20 ms" in result.text
+
+
+def test_faults_hit_the_follower_that_the_clients_use_and_then_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    reads = [count(0, 90), count(1_000, 1), count(0, 50), count(0, 2)]
+    cluster: Any = SimpleNamespace(
+        nodes=len(reads), leader_of_all=lambda: 0, status=lambda node: {"api": {"reads_total": next(reads[node])}}
+    )
+    monkeypatch.setattr(faults, "_HOLD_MS", 0)
+    monkeypatch.setattr(faults, "wait_until_served", lambda *_: None)
+    assert list(faults._follower_and_leader(cluster)) == [2, 0]
+
+
+def shortened(name: str, monkeypatch: pytest.MonkeyPatch) -> main.Check:
+    if name == "speed" and shutil.which("cc") is None:
+        pytest.skip("there is no C compiler")
+    monkeypatch.setattr(speed, "KEYS", 5_000)
+    for constant in ("RATE_S", "WRITE_RATE_S", "SINGLE_S", "STEADY_S"):
+        monkeypatch.setattr(speed, constant, 0.5)
     monkeypatch.setattr(faults, "ROUNDS", 1)
     monkeypatch.setattr(faults, "_HOLD_MS", 0)
-    for row in main.run(main.CHECKS[name]):
+    return main.CHECKS[name]
+
+
+@pytest.mark.long
+@pytest.mark.system
+@pytest.mark.parametrize("name", ["speed", "failover", "prevote", "availability"])
+def test_a_shortened_check_measures_all_its_rows(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for row in main.run(shortened(name, monkeypatch)):
         assert row.verdict in ("met", "missed"), row
         assert "invalid" not in row.result
+        assert ("% busy" in row.result) == (name == "speed")
+
+
+@pytest.mark.long
+@pytest.mark.system
+@pytest.mark.sources
+@pytest.mark.parametrize(
+    ("name", "row", "bug"),
+    [
+        ("speed", 3, "stale_reads"),
+        ("failover", 0, "repeated_retry"),
+        ("failover", 1, "stale_reads"),
+        ("quorum", 0, "lost_write"),
+        pytest.param("quorum", 0, "stale_reads", marks=pytest.mark.ci),
+        pytest.param("quorum", 1, "lone_commit", marks=pytest.mark.ci),
+        ("prevote", 0, "no_prevote"),
+        ("availability", 0, "lost_write"),
+        ("availability", 0, "no_restart"),
+    ],
+)
+def test_a_planted_bug_shows_in_its_row(
+    name: str, row: int, bug: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check, program, switch = shortened(name, monkeypatch), tmp_path / "checkout", tmp_path / "switch"
+    BUGS[bug].plant(program, switch)
+    monkeypatch.setattr(builds, "PROGRAM", program)
+    monkeypatch.setattr(builds, "prepared", lambda _: program)
+
+    def measure() -> Iterator[Result]:
+        results = check.measure()
+        yield from islice(results, row)
+        switch.touch()
+        yield from results
+
+    rows = main.run(check._replace(measure=measure))
+    assert rows[row].verdict == BUGS[bug].verdict, rows
+    assert BUGS[bug].symptom in rows[row].result

@@ -81,8 +81,9 @@ def test_a_cluster_that_loses_a_write_fails(directory: Path) -> None:
     with script(directory, "--only", "quorum") as process:
         wait_until(lambda: succeeds(directory, "GET", "/key/counter/7"), "the write is committed")
         wait_until(lambda: succeeds(directory, "DELETE", "/key/counter/7"), "the write is lost")
-        row = json.loads(process.communicate()[0])["rows"][0]
-    assert (process.returncode, row["verdict"]) == (1, "failed")
+        rows = json.loads(process.communicate()[0])["rows"]
+    (row,) = (row for row in rows if row["verdict"] == "failed")  # Each row verifies the writes.
+    assert process.returncode == 1
     assert "lost or executed twice: 1, including counter/7" in row["result"]
 
 
