@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from bench.faults.process_kills import wait_until_served
-from bench.harness.cluster import LocalCluster, wait_until
+from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -134,7 +134,8 @@ def loaded_cluster() -> Iterator[LoadedCluster]:
             player = compile_player(Path(directory))
         except (OSError, subprocess.CalledProcessError) as error:
             raise MissingTool("needs a C compiler (apt install gcc)") from error
-        with LocalCluster() as cluster:
+        # If the steady load falls behind, the default timeout would close the connections that it has not used yet.
+        with LocalCluster(settings={"api.body_timeout_ms": str(TIMEOUT_MS)}) as cluster:
             yield LoadedCluster(cluster, player)
 
 
@@ -152,7 +153,7 @@ def measure() -> Iterator[Result]:
         yield _latency(loaded.run(HTTP_SINGLE, READS, SINGLE_S), READ, 1)
         steady = loaded.run(HTTP_STEADY, FIXED, STEADY_S)
         yield _latency(steady, READ, 1)
-        single_writes = loaded.run(HTTP_SINGLE, PUT, SINGLE_S)  # The nodes still have their default settings.
+        single_writes = loaded.run(HTTP_SINGLE, PUT, SINGLE_S)  # The scrubber is still on.
         yield from _uncached_reads(loaded)
         yield _latency(single_writes, UPDATE, 15)
         yield _latency(steady, UPDATE, 15)

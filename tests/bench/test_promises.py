@@ -17,6 +17,7 @@ from bench import publish
 from bench.faults.prevote import ReturnRound
 from bench.harness import builds, tables
 from bench.perf import capacity
+from bench.perf.ycsb.rows import FIXED, HTTP_STEADY
 from bench.promises import faults, main, report, speed
 from bench.promises.report import Machine, MissingTool, Result, Violation
 from tests.bench.promise_bugs import BUGS
@@ -118,6 +119,14 @@ def test_a_shortened_check_measures_all_its_rows(name: str, monkeypatch: pytest.
         assert row.verdict in ("met", "missed"), row
         assert "invalid" not in row.result
         assert ("% busy" in row.result) == (name == "speed")
+
+
+@pytest.mark.long
+@pytest.mark.system
+def test_a_steady_load_may_outlast_the_timeout_for_unused_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    shortened("speed", monkeypatch)
+    with speed.loaded_cluster() as loaded:
+        assert loaded.run(HTTP_STEADY._replace(rate=100), FIXED, seconds=12).answers
 
 
 @pytest.mark.long
