@@ -6,7 +6,6 @@ import asyncio
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from itertools import product
 
 from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
 from bench.load.counters import TOTAL, ClientIncrementer, ClientReader, Incrementer, TotalIncrementer, TotalReader
@@ -93,9 +92,9 @@ def verify_overwrites(cluster: LocalCluster, nodes: Sequence[int]) -> None:
         for number in range(_OVERWRITES):
             if cluster.put(nodes[number % len(nodes)], key, str(number)).status != 200:
                 return False
-            for node, get in product(nodes, (LocalCluster.get, _redis_get)):
-                if (value := get(cluster, node, key)) != str(number):
-                    raise Violation(f"node{node} returned a stale or wrong value: {value} after a write of {number}")
+            for node in nodes:
+                if wrong := {cluster.get(node, key), _redis_get(cluster, node, key)} - {str(number)}:
+                    raise Violation(f"node{node} returned a stale or wrong value: {wrong.pop()} instead of {number}")
         return True
 
     wait_until(attempt, "a key is overwritten, and read on every node")
