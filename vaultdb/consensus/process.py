@@ -40,7 +40,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
 from vaultdb.runtime.contention import CpuContention
-from vaultdb.runtime.disks import free_bytes, inode_of
+from vaultdb.runtime.disks import file_id, free_bytes
 from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
@@ -59,12 +59,12 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     if not found:
         return ExitCode.CLEAN
     node = node.listening_at(found[0])
-    if supervision.log_inode:  # This is a restart, which must not begin another log.
-        check_in_place(node.log_dir, supervision.log_inode if holds_log(node.log_dir) else 0)
+    if supervision.log_dir_id:  # This is a restart, which must not begin another log.
+        check_in_place(node.log_dir, supervision.log_dir_id if holds_log(node.log_dir) else 0)
     log = open_log(node, supervision)
     if log is None:
         return ExitCode.CLEAN
-    supervision.publish_log_inode(inode_of(node.log_dir))
+    supervision.publish_log_dir_id(file_id(node.log_dir))
     supervision.check_files = log.check_files
     return ConsensusProcess(node, supervision, log).run()
 

@@ -68,25 +68,29 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
         written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
 
-def inode_of(path: Path) -> int:
-    """Return the inode number of `path`, or 0 if it is missing. No other file gets the number while it is open."""
+def file_id(file: Path | int) -> int:
+    """Return the device and inode numbers of a path or descriptor as one number of 128 bits, or 0 if it is missing.
+
+    The id is unique and constant only while the file is open. On overlayfs, opening it for writing may change it.
+    """
     try:
-        return path.stat().st_ino
+        found = os.stat(file)
+        return found.st_dev << 64 | found.st_ino
     except (FileNotFoundError, NotADirectoryError):
         return 0
 
 
-FileStamps = tuple[tuple[int, int, int] | None, ...]
+FileStamps = tuple[tuple[int, ...] | None, ...]
 
 
 def file_stamps(*paths: str) -> FileStamps:
     """Return a value that changes whenever one of the files is modified or replaced. A missing file counts as None."""
 
-    def one(path: str) -> tuple[int, int, int] | None:
+    def one(path: str) -> tuple[int, ...] | None:
         try:
             found = os.stat(path)
         except OSError:
             return None
-        return found.st_mtime_ns, found.st_size, found.st_ino
+        return found.st_mtime_ns, found.st_size, found.st_dev, found.st_ino
 
     return tuple(map(one, paths))

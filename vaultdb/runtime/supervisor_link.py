@@ -23,7 +23,7 @@ from vaultdb.config import LogLevel
 from vaultdb.errors import CorruptData, ExitCode
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-from vaultdb.runtime.disks import inode_of
+from vaultdb.runtime.disks import file_id
 from vaultdb.versions import FIRST
 
 HEARTBEAT_INTERVAL_MS = 250
@@ -49,8 +49,8 @@ _COMMANDS_AT = 80
 """
 _VOTERS_AT = 81
 """The offset in shared memory of the number of voters, which the consensus process writes."""
-_LOG_INODE = slice(88, 96)
-"""The place in shared memory of the inode number of the log's directory, which the consensus process writes."""
+_LOG_DIR_ID = slice(88, 104)
+"""The place in shared memory of the `file_id` of the log's directory, which the consensus process writes."""
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
@@ -73,10 +73,10 @@ def apply_log_level(shared: mmap.mmap) -> None:
         logs.set_level(_LOG_LEVELS[level_number - 1])
 
 
-def check_in_place(path: Path, inode: int | None) -> None:
-    """Raise CorruptData unless `path` exists and has the inode number `inode`, if that is given."""
+def check_in_place(path: Path, expected_id: int | None) -> None:
+    """Raise CorruptData unless `path` exists and has the `file_id` `expected_id`, if that is given."""
     with contextlib.suppress(OSError):  # A failing disk is reported by whatever uses it.
-        if not (found := inode_of(path)) or inode not in (found, None):
+        if not (found := file_id(path)) or expected_id not in (found, None):
             raise CorruptData(f"{path} was moved, deleted or replaced while it was in use")
 
 
@@ -138,13 +138,13 @@ class SupervisorLink:
         return 0 if self.shared is None else self.shared[_VOTERS_AT]
 
     @property
-    def log_inode(self) -> int:
-        """The inode number of the log directory that the node has been running on, or 0 if it has had no log yet."""
-        return int.from_bytes(self.shared[_LOG_INODE]) if self.shared else 0
+    def log_dir_id(self) -> int:
+        """The `file_id` of the log directory that the node has been running on, or 0 if it has had no log yet."""
+        return int.from_bytes(self.shared[_LOG_DIR_ID]) if self.shared else 0
 
-    def publish_log_inode(self, inode: int) -> None:
+    def publish_log_dir_id(self, directory_id: int) -> None:
         if self.shared is not None:
-            self.shared[_LOG_INODE] = inode.to_bytes(8)
+            self.shared[_LOG_DIR_ID] = directory_id.to_bytes(16)
 
     def install_signal_handlers(self) -> None:
         """Stop on SIGTERM, ignore the terminal's signals (the supervisor handles them), and die with the supervisor."""

@@ -37,7 +37,7 @@ from vaultdb.config import NodeConfig
 from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-from vaultdb.runtime.disks import inode_of
+from vaultdb.runtime.disks import file_id
 from vaultdb.runtime.garbage_collector import tune_garbage_collector
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
@@ -105,6 +105,8 @@ Socket = zmq.Socket[bytes]
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve until the supervisor asks to stop. Raise Fatal if the disk, the data or the socket path is unusable."""
+    if supervision.log_dir_id:  # A database in another copy of the directory would get ahead of that copy's log.
+        check_in_place(node.log_dir, supervision.log_dir_id)
     installation.recover(node, supervision.heartbeat)
     while (install := _open_and_serve(node, supervision)) is not None:
         gc.unfreeze()  # the previous StorageProcess is garbage now
@@ -134,8 +136,8 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> ipc.Instal
         tune_garbage_collector()
         LOOP_TIMER.install()
         lock = node.database_dir / "LOCK"  # RocksDB keeps it open.
-        inode = inode_of(lock)
-        supervision.check_files = lambda: _exit_if_gone(lock, inode)
+        lock_id = file_id(lock)
+        supervision.check_files = lambda: _exit_if_gone(lock, lock_id)
         try:
             while not supervision.stopping and process.pending_install is None:
                 supervision.heartbeat()
@@ -153,13 +155,13 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> ipc.Instal
         engine.close()
 
 
-def _exit_if_gone(path: Path, inode: int) -> None:
+def _exit_if_gone(path: Path, expected_id: int) -> None:
     """Exit if the database has been moved or replaced. After the restart, the log restores what is missing.
 
     Closing the database would damage it: RocksDB would flush into the new directory, and record that in the old one.
     """
     try:
-        check_in_place(path, inode)
+        check_in_place(path, expected_id)
     except CorruptData as error:
         logger("storage").error("exiting after a fatal error", error=str(error))
         os._exit(ExitCode.IO_FAILED)

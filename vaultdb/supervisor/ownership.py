@@ -18,7 +18,7 @@ import psutil
 from vaultdb import limits
 from vaultdb.errors import AlreadyOwned, ConfigInvalid, Fatal, IoFailed, WrongIdentity
 from vaultdb.runtime import clock
-from vaultdb.runtime.disks import inode_of
+from vaultdb.runtime.disks import file_id
 from vaultdb.runtime.supervisor_link import check_in_place
 from vaultdb.supervisor.identity import ProcessIdentity
 
@@ -39,7 +39,7 @@ class DataLock:
     def __init__(self, path: Path, fd: int) -> None:
         self._path = path
         self._fd = fd
-        self._directory = inode_of(path.parent)
+        self._directory = file_id(path.parent)
 
     @classmethod
     def acquire(cls, path: Path, *, grace_ms: float = 0) -> DataLock:
@@ -87,8 +87,8 @@ class DataLock:
         """
         with contextlib.suppress(OSError, Fatal):
             if is_rebuilt:
-                self._directory = inode_of(self._path.parent)
-            if inode_of(self._path) != os.fstat(self._fd).st_ino:
+                self._directory = file_id(self._path.parent)
+            if file_id(self._path) != file_id(self._fd):
                 self.check_directory()
                 _replace_descriptor(self._fd, self.acquire(self._path).fileno())
 
@@ -208,7 +208,7 @@ def make_private_dir(path: Path, *, levels: int) -> int:
 def renew_private_dir(path: Path, fd: int, *, levels: int) -> bool:
     """If the directory that `make_private_dir` opened as `fd` is gone, create an empty one and return True."""
     with contextlib.suppress(OSError, IoFailed, ConfigInvalid):
-        if inode_of(path) != os.fstat(fd).st_ino:
+        if file_id(path) != file_id(fd):
             _replace_descriptor(fd, make_private_dir(path, levels=levels))
             empty_dir(path)
             return True

@@ -103,6 +103,8 @@ class Supervisor:
         self._tick_ns = min(TICK_MS_MAX, max(10, self._settings.silence_timeout_ms // 4)) * NS_PER_MS
         self._last_check_ns = self._started_ns
         self._sample_due_ns = 0
+        self._log_dir_fd: int | None = None
+        """Keeps the log's directory open, so that its `file_id` stays valid while the consensus process restarts."""
         self._listening: set[str] = set()
         """The processes whose sockets have been seen in the runtime directory since they started."""
 
@@ -167,6 +169,9 @@ class Supervisor:
     def _renew_files(self) -> None:
         """Create the lock file and the runtime directory again if they were deleted, as by a cleaner of /tmp."""
         self._lock.renew()
+        if self._log_dir_fd is None:
+            with contextlib.suppress(OSError):  # A new node has no log yet.
+                self._log_dir_fd = os.open(self._node.log_dir, os.O_PATH)
         is_new = renew_private_dir(self._node.runtime_dir, self._runtime_fd, levels=2)
         self._listening.update(name for name in _WITH_DATA if is_new or self._has_socket(name))
 
@@ -221,6 +226,9 @@ class Supervisor:
         """Restart all processes after the data was replaced, discarding the state of the api and the shared memory."""
         self._stop("api", monotonic_ns() + self._stop_share_ns)
         self._lock.renew(is_rebuilt=True)
+        if self._log_dir_fd is not None:
+            os.close(self._log_dir_fd)
+            self._log_dir_fd = None
         self._shared[:] = bytes(len(self._shared))
         self._cache_memory.close()  # filling it with zeros would allocate all its pages
         self._cache_memory = memory.map_cache(self._node.config)

@@ -18,6 +18,7 @@ from vaultdb import limits
 from vaultdb.cluster import record
 from vaultdb.config import Config
 from vaultdb.errors import IoFailed, Unavailable
+from vaultdb.runtime.disks import file_id
 
 _LINE_BYTES_MAX = 64 * limits.KIB
 _CLIENT_TIMEOUT_S = 1.0
@@ -62,7 +63,7 @@ class ControlServer:
         except OSError as error:
             self._listener.close()
             raise IoFailed(f"{path}: {error.strerror}") from error
-        self.inode = path.stat().st_ino
+        self.file_id = file_id(path)
         self._listener.listen(_BACKLOG)
         self._listener.setblocking(False)
 

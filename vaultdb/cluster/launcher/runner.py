@@ -23,7 +23,7 @@ from vaultdb.consensus.log.files import has_been_written
 from vaultdb.errors import CorruptData, ExitCode, Unavailable, VaultError
 from vaultdb.runtime import clock, locations
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-from vaultdb.runtime.disks import inode_of
+from vaultdb.runtime.disks import file_id
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import DataLock, empty_dir, make_private_dir, remove_private_dir, renew_private_dir
 from vaultdb.supervisor.signals import SignalInbox
@@ -127,7 +127,7 @@ class ClusterRunner:
         self._lock.renew()
         renew_private_dir(self._config.runtime_dir, self._runtime_fd, levels=1)
         with contextlib.suppress(OSError, VaultError):  # The next call tries again.
-            if inode_of(path := socket_path(self._config)) != self._control.inode:
+            if file_id(path := socket_path(self._config)) != self._control.file_id:
                 old, self._control = self._control, ControlServer(path)
                 old.close()
             if not record.record_path(self._config).exists():

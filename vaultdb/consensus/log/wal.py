@@ -46,7 +46,7 @@ from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState, RestoredState
-from vaultdb.runtime.disks import inode_of, sync_directory
+from vaultdb.runtime.disks import file_id, sync_directory
 from vaultdb.runtime.failpoints import reach
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.supervisor_link import check_in_place
@@ -68,7 +68,6 @@ class Segment:
     """What the event loop knows about one segment file of the log."""
 
     header: SegmentHeader
-    inode: int
     size: int
     """The offset at which the last record that is known to be durable ends."""
     overwrites_base: bool = False
@@ -100,6 +99,8 @@ class WriteAheadLog:
         self._cluster, self._node = cluster, node
         self._heartbeat = heartbeat
         self._segments: list[Segment] = []
+        self._tail_id: int | None = None
+        """The `file_id` of the last segment, once it is open for writing."""
         self._index = LogIndex()
         self._memberships = MembershipHistory(0, first_membership)
         self.hard_state = HardState(0, NOBODY, 0)
@@ -189,7 +190,7 @@ class WriteAheadLog:
         Call this once, before anything is written.
         """
         try:
-            return LogTail(
+            tail = LogTail(
                 self._directory,
                 self._segments[-1].header,
                 self._segments[-1].size,
@@ -199,6 +200,8 @@ class WriteAheadLog:
                 notes=self.notes,
                 memberships=self._memberships.copy(),
             )
+            self._tail_id = file_id(segment_path(self._directory, self._segments[-1].header.number))
+            return tail
         except OSError as error:
             raise IoFailed(f"the log in {self._directory} cannot be written: {error.strerror}") from error
 
@@ -232,17 +235,19 @@ class WriteAheadLog:
         for segment in self._segments:
             path = segment_path(self._directory, segment.header.number)
             # A closed segment need only exist, because some file systems renumber files that are not open.
-            check_in_place(path, segment.inode if segment is self._segments[-1] else None)
+            check_in_place(path, self._tail_id if segment is self._segments[-1] else None)
 
     def written(self, record: WrittenRecord) -> None:
         """Add a durable record to the index, and delete the segments that it made obsolete."""
-        if record.new_segment is not None and record.new_segment.begins:
-            obsolete = [segment.header.number for segment in self._segments]
-            self.close()
-            self._begin_with(record.new_segment)
-            self._delete_obsolete(obsolete)
-        elif record.new_segment is not None:
-            self._add_segment(record.new_segment)
+        if record.new_segment is not None:
+            self._tail_id = file_id(segment_path(self._directory, record.new_segment.number))
+            if record.new_segment.begins:
+                obsolete = [segment.header.number for segment in self._segments]
+                self.close()
+                self._begin_with(record.new_segment)
+                self._delete_obsolete(obsolete)
+            else:
+                self._add_segment(record.new_segment)
         self._segments[-1].size = record.end
         self._index_entries(record.first_index, record.entries, record.memberships)
 
@@ -310,7 +315,7 @@ class WriteAheadLog:
 
     def _add_segment(self, header: SegmentHeader) -> None:
         """Register a segment with size 0. The caller sets the real size."""
-        self._segments.append(Segment(header, inode_of(segment_path(self._directory, header.number)), 0))
+        self._segments.append(Segment(header, 0))
 
     def _begin_segment(self, number: int) -> None:
         """Create segment `number` after the recovered segments. It gets the format version of the previous segment, but
