@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import shutil
 import socket
+import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -12,11 +16,11 @@ import pytest
 
 from bench.harness.ports import free_ports
 from tests.processes import wait_until
-from vaultdb.cluster import preflight
+from vaultdb.cluster import defaults, preflight
 from vaultdb.config import Config, MonitorSettings, NodeAddress
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.new_log import begin_log
-from vaultdb.errors import AddressTaken, WrongIdentity
+from vaultdb.errors import AddressTaken, AlreadyOwned, IoFailed, WrongIdentity
 from vaultdb.raft.membership import NOBODY_YET, Membership
 
 
@@ -109,3 +113,88 @@ def test_a_node_that_has_only_waited_has_no_data(config: Config) -> None:
     begin_log(waited := WriteAheadLog(config.node(0).log_dir, "local", 0, NOBODY_YET), Membership((0, 1)))
     waited.close()
     preflight.check_data_complete(config)
+
+
+def five_in(path: Path) -> Config:
+    return defaults.load(data_dir=str(path))
+
+
+def leave_data(path: Path, *nodes: int, voters: int = 5, is_launched: bool = False) -> Config:
+    for node in nodes:
+        log = WriteAheadLog(path / f"node{node}/log", "local", node, NOBODY_YET)
+        begin_log(log, Membership(tuple(range(voters))))
+    if is_launched:
+        (path / "launcher.lock").touch()
+    return five_in(path)
+
+
+@pytest.mark.parametrize(
+    ("holders", "voters", "is_launched", "starts"),
+    [
+        pytest.param(1, 5, False, False, id="one node run by hand"),
+        pytest.param(4, 5, False, False, id="most nodes run by hand"),
+        pytest.param(5, 5, False, True, id="all nodes run by hand"),
+        pytest.param(1, 1, False, True, id="added members"),
+        pytest.param(1, 5, True, False, id="one node restored or launched"),
+        pytest.param(3, 5, True, True, id="a minority wiped"),
+        pytest.param(2, 3, True, True, id="a minority wiped and members added"),
+    ],
+)
+def test_the_launcher_creates_no_voters_that_may_have_run_elsewhere(
+    tmp_path: Path, holders: int, voters: int, is_launched: bool, starts: bool
+) -> None:
+    obstacle = preflight.launch_obstacle(leave_data(tmp_path, *range(holders), voters=voters, is_launched=is_launched))
+    expected = [] if starts else [str(tmp_path)] * holders + ["DIRECTORY"] * (5 - holders)
+    assert re.findall(r"-id node\d (\S+)", obstacle) == expected
+
+
+def test_an_interrupted_first_start_can_be_repeated(tmp_path: Path) -> None:
+    config = leave_data(tmp_path, 0, is_launched=True)
+    for node in map(config.node, range(5)):
+        node.data_dir.mkdir(exist_ok=True)
+        node.log_file.touch()
+    assert preflight.launch_obstacle(config) == ""
+
+
+def test_the_old_nodes_are_not_advised_after_a_recovery(tmp_path: Path) -> None:
+    leave_data(tmp_path / "node1", 1)
+    assert preflight.launch_obstacle(leave_data(tmp_path / "node0", 0, voters=1, is_launched=True)) == ""
+
+
+@pytest.mark.parametrize("given", ["", "data/node0", "data/node1", "data/node4"])
+def test_a_directory_beside_the_data_is_refused_unless_it_has_data_too(tmp_path: Path, given: str) -> None:
+    leave_data(data := tmp_path / "data", 0, 1, 2, voters=3, is_launched=True)
+    config = five_in(tmp_path / given)
+    assert f"`vaultdb start --data {data}`" in preflight.launch_obstacle(config)
+    with pytest.raises(WrongIdentity, match=f"the data directory of node0 is {data}, not"):
+        preflight.check_directory(config, "node0")
+    preflight.check_directory(leave_data(config.data_path, 0), "node0")
+    preflight.check_data_free(config)
+
+
+def test_nothing_is_restored_into_the_files_of_a_node(tmp_path: Path) -> None:
+    leave_data(tmp_path, 0)
+    with pytest.raises(AlreadyOwned, match=f"the data directory is {tmp_path}$"):
+        preflight.check_data_free(five_in(tmp_path / "node0"))
+
+
+def test_data_that_was_set_aside_is_ignored(tmp_path: Path) -> None:
+    leave_data(tmp_path / "data.old", *range(5), is_launched=True)
+    assert preflight.launch_obstacle(five_in(tmp_path)) == ""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(os.geteuid() != 0, reason="acting as another user needs root")
+@pytest.mark.parametrize("pattern", ["launcher.lock", "node0", "node0/lock", "node0/log/*.log"])
+def test_files_that_root_has_left_are_explained(config: Config, pattern: str) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        leave_data(data := Path(name), 0, is_launched=True)
+        (data / "node0/lock").touch()
+        for path in {data, *data.rglob("*")} - {*data.glob(pattern)}:
+            shutil.chown(path, 4242)
+        os.setresuid(4242, 4242, 0)
+        try:
+            with pytest.raises(IoFailed, match=f"belongs to root.*`sudo chown -R 4242:0 {data}`"):
+                preflight.check(replace(config, data_dir=name))
+        finally:
+            os.setresuid(0, 0, 0)

@@ -62,7 +62,7 @@ def reporting(node: int, service: Service, **changes: object) -> NodeObservation
         ),
         (
             replace(PLAIN, container=Container(KUBERNETES, "vault-2", "prod")),
-            "kubectl delete pod vault-2 -n prod",
+            "kubectl delete pod vault-2 -n prod --wait=false",
             "kubectl logs --tail 50 vault-2 -n prod",
             f"kubectl exec vault-2 -n prod -- vaultdb backup {OPTIONS}",
         ),
@@ -88,7 +88,7 @@ def test_the_commands_for_each_service(service: Service, restart: str, logs: str
         (replace(PLAIN, node_ids=(0, 1)), f"vaultdb node --join vault-0.db:20000 --name node2 {OPTIONS}"),
         (replace(PLAIN, unit=SystemdUnit("kv.service")), "sudo systemctl restart kv"),
         (replace(PLAIN, unit=SystemdUnit("kv@0.service")), ""),
-        (replace(PLAIN, container=Container(KUBERNETES, "vault-0")), "kubectl delete pod vault-2"),
+        (replace(PLAIN, container=Container(KUBERNETES, "vault-0")), "kubectl delete pod vault-2 --wait=false"),
         (replace(PLAIN, container=Container(DOCKER, "3f2a")), ""),
     ],
 )
@@ -168,3 +168,12 @@ def test_a_container_counts_only_for_its_main_command(tmp_path: Path, monkeypatc
     monkeypatch.setattr(socket, "gethostname", lambda: "vaultdb-2")
     write("var/run/secrets/kubernetes.io/serviceaccount/namespace", "prod")
     assert own_container(tmp_path) == Container(KUBERNETES, "vaultdb-2", "prod")
+
+
+@pytest.mark.parametrize(("found", "directory"), [(None, None), ("", "/node0"), ("/node2", "/node2")])
+def test_a_directory_is_named_only_if_the_data_is_there(found: str | None, directory: str | None) -> None:
+    service = replace(PLAIN, options=("--data", "/node0"))
+    down = observed(2, REFUSED, data_path=found)
+    for other in (reporting(0, service), observed(0, REFUSED, data_path="", has_run_alone=True)):
+        whole = ClusterObservation((other, down), 0, Observer(options=service.options))
+        assert remedies.restart(whole, down).command == (f"vaultdb node --id 2 --data {directory}" if directory else "")

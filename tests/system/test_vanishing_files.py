@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from bench.harness.cluster import LocalCluster, is_alive, kill_now
+from bench.harness.disks import LoopDisk
 from tests.processes import wait_until
 from tests.system.conftest import secure_in_ci
 from vaultdb import config
 from vaultdb.cluster import record
+from vaultdb.limits import MIB
 from vaultdb.supervisor.ownership import lock_holder
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
@@ -90,3 +95,54 @@ def test_the_cluster_and_its_commands_work_without_the_other_files(one: LocalClu
     one.config_path.unlink()
     wait_for_order(one)
     assert "The cluster is stopped" in one.launch("stop").stdout
+
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
+
+
+@contextlib.contextmanager
+def mounted(path: Path, *arguments: str | Path) -> Iterator[None]:
+    path.mkdir(exist_ok=True)
+    subprocess.run(["mount", *arguments, path], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)
+
+
+@needs_root
+def test_a_node_stops_under_a_snapshot_and_both_copies_open(tmp_path: Path) -> None:
+    """The snapshot has the same inode numbers as the original."""
+    with LoopDisk(400 * MIB) as disk, LocalCluster(1, settings={"data_dir": str(disk.path)}) as one:
+        assert one.put(0, "order", "17").status == 200
+        launcher = record.find(config.load(one.config_path, data_dir=str(disk.path))).launcher
+        assert launcher is not None
+        subprocess.run(["fsfreeze", "--freeze", disk.path], check=True)
+        try:
+            subprocess.run(["cp", disk.image, tmp_path / "snapshot"], check=True)
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", disk.path], check=True)
+        assert one.put(0, "later", "18").status == 200
+        with mounted(disk.path, "-o", "loop", tmp_path / "snapshot"):
+            wait_until(lambda: not launcher.is_alive(), "the cluster has stopped")
+            one.start()
+            wait_for_order(one)
+            one.stop()
+        one.start()
+        assert one.get(0, "later") == "18"
+
+
+@needs_root
+def test_a_log_that_overlayfs_copies_up_is_intact(tmp_path: Path) -> None:
+    """A file with a hard link gets a new inode number when it is first opened for writing."""
+    top = tmp_path / "layers"
+    with mounted(top, "-t", "tmpfs", "tmpfs"), LocalCluster(1, settings={"data_dir": str(top / "data")}) as one:
+        assert one.put(0, "order", "17").status == 200
+        one.stop()
+        subprocess.run(["sh", "-ec", "mv data lower; cp -al lower links; mkdir upper work"], cwd=top, check=True)
+        layers = f"lowerdir={top}/lower,upperdir={top}/upper,workdir={top}/work,index=off"
+        with mounted(top / "data", "-t", "overlay", "overlay", "-o", layers):
+            one.start()
+            wait_for_order(one)
+            assert "The cluster is stopped" in one.launch("stop").stdout
+            assert "was moved" not in (top / "data/node0/node0.log").read_text()

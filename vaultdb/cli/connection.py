@@ -152,7 +152,7 @@ def _discover(options: ClusterOptions, cacert: str | None, key: str) -> _Endpoin
     """Query all configured nodes, and cache and return the endpoints of those that serve. Raises Unavailable if none
     answers.
     """
-    from vaultdb.cluster import discovery  # imported late: this takes longer than the rest of a command
+    from vaultdb.cluster import discovery, preflight  # imported late: this takes longer than the rest of a command
     from vaultdb.net.tls import CALLER
 
     configuration = options.local_cluster().config
@@ -169,6 +169,8 @@ def _discover(options: ClusterOptions, cacert: str | None, key: str) -> _Endpoin
             advice = (
                 f"Run `{options.command_line('status')}` for details, start any stopped nodes on their own machines"
             )
+        elif obstacle := preflight.launch_obstacle(options.load()[0]):
+            raise Unavailable(f"no node is responding. {obstacle}")
         else:
             advice = f"Start the cluster with `{options.command_line('start')}`"
         raise Unavailable(f"no node is responding. {advice}, or specify a node with --nodes HOST:PORT")

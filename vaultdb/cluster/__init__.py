@@ -4,6 +4,7 @@ launcher/        runs all nodes of one machine and the monitor as child processe
 provisioning/    writes configuration files, certificates and keys
 defaults         the configuration that is shipped with the package
 preflight        checks data directories, ports and keys before a start
+nearby_data      finds the nodes' data in and around a data directory
 foreground       runs a process without a VaultDB supervisor
 record           finds the launcher that runs on a data directory
 view             probes nodes over HTTP and through their supervisors' files

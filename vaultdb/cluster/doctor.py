@@ -161,6 +161,7 @@ def _startup_checks(config: Config, observer: Observer, chosen: Sequence[NodeCon
         preflight.check_data_complete(config)
         check_restored(config.data_path)
         for node in chosen:
+            preflight.check_directory(config, node.name)
             check_space(node.data_dir)
 
     def check_keys() -> None:

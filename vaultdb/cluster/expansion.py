@@ -10,6 +10,7 @@ marker file in the node's data directory distinguishes it from learners that are
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Callable, Iterable
 from dataclasses import asdict
 from pathlib import Path
@@ -55,7 +56,7 @@ class ClusterExpansion:
         self._cluster = cluster
         self._notify = notify
         self._nodes = {node.id: node for node in nodes}
-        self._learners = {node.id for node in self._nodes.values() if _marker_path(node).exists()}
+        self._learners = {node.id for node in self._nodes.values() if os.path.exists(_marker_path(node))}
         """The ids of the nodes that have been added as learners, or were about to be, and still have to be promoted to
         voters.
         """

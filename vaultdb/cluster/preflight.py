@@ -6,16 +6,21 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import re
+import shlex
+import tempfile
 from collections.abc import Iterable
+from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
-from vaultdb.cluster import record
+from vaultdb.cluster import nearby_data, record
 from vaultdb.config import NAME_PATTERN, Config, NodeConfig
 from vaultdb.consensus.log.files import has_been_written
-from vaultdb.errors import AddressTaken, AlreadyOwned, ConfigInvalid, WrongIdentity
+from vaultdb.consensus.offline_log import open_offline_log
+from vaultdb.errors import AddressTaken, AlreadyOwned, ConfigInvalid, Fatal, IoFailed, WrongIdentity
 from vaultdb.net import hosts
 from vaultdb.supervisor.ownership import check_restored, check_space, lock_holder
 
@@ -25,12 +30,16 @@ def check(config: Config) -> None:
 
     Raises AlreadyOwned, AddressTaken, IoFailed, WrongIdentity or ConfigInvalid.
     """
+    _check_access(config, [config.data_path / name for name in (nearby_data.LAUNCHER_LOCK, "launcher.log")], os.W_OK)
     for address in config.nodes:
         check_keys(config.node(address.id))
+        check_access(config, address.name)
     check_data_free(config)
     check_data_complete(config)
     check_restored(config.data_path)
     check_ports_free(config)
+    if obstacle := launch_obstacle(config):
+        raise WrongIdentity(obstacle)
     check_space(config.data_path)
     for address in config.nodes:
         check_space(config.node(address.id).data_dir)
@@ -62,7 +71,11 @@ def check_keys(node: NodeConfig) -> None:
 
 
 def check_data_free(config: Config) -> None:
-    """Raise AlreadyOwned, naming the processes, if a launcher or any node is running on the data directory."""
+    """Raise AlreadyOwned, naming the processes, if a launcher or any node is running on the data directory, or if it
+    is the subdirectory of a node.
+    """
+    if nearby_data.has_data(here := config.data_path) and not any(map(nearby_data.has_data, here.iterdir())):
+        raise AlreadyOwned(f"{here} holds the files of a single node; the data directory is {here.parent}")
     launcher = lock_holder(record.lock_path(config))
     if launcher is not None:
         advice = "the cluster is already running; use `vaultdb status` to inspect it, or `vaultdb stop` to stop it"
@@ -93,6 +106,76 @@ def check_data_complete(config: Config) -> None:
                 " the existing cluster, include the nodes that have data. To create a new cluster, use another data"
                 " directory"
             )
+
+
+def check_access(config: Config, name: str) -> None:
+    """Raise IoFailed if the node `name` cannot use its files because they belong to another user."""
+    top = config.data_path / name
+    _check_access(config, [top / part for part in ("", "lock", "log", "db", "checkpoints", "received")], os.W_OK)
+    _check_access(config, [top / "identity.json", *top.glob("log/*.log"), *top.glob("db/*.sst")], os.R_OK)
+
+
+def _check_access(config: Config, paths: list[Path], mode: int) -> None:
+    for path, needed in [(config.data_path, os.X_OK), *((path, mode) for path in paths)]:
+        if os.path.exists(path) and not os.access(path, needed) and (owner := path.stat().st_uid) != os.getuid():
+            raise IoFailed(
+                f"{path}: Permission denied, because it belongs to {f'user id {owner}' if owner else 'root'}. If"
+                " VaultDB was started as that user by mistake, stop it, and take the data back with `sudo chown -R"
+                f" {os.getuid()}:{os.getgid()} {shlex.quote(str(config.data_path))}`"
+            )
+
+
+def check_directory(config: Config, name: str) -> None:
+    """Raise WrongIdentity if the node `name` would start empty although its data is nearby."""
+    here, found = config.data_path, nearby_data.find(config, name)
+    if found is not None and found != here:
+        raise WrongIdentity(f"the data directory of {name} is {found}, not {here}; use that one, or move it away")
+
+
+def launch_obstacle(config: Config) -> str:
+    """If a launcher would create empty nodes in place of those whose data is elsewhere, say so, and how to start the
+    cluster instead. Otherwise, return "". Empty voters could elect an outdated node, or found a second cluster.
+    """
+    here, places = config.data_path, {one: nearby_data.find(config, one.name) for one in config.nodes}
+    found = {one.id: place for one, place in places.items() if place is not None}
+    if not found or not _lacks_voters(config, found):
+        return ""
+    fault = f"{here} has no data for {', '.join(one.name for one, place in places.items() if place != here)}"
+    other, *more = {*found.values()}
+    if not more and other != here and nearby_data.is_launchers(other):
+        return f"{fault}. To start the existing cluster, run `vaultdb start --data {shlex.quote(str(other))}`"
+    lines = "\n".join(nearby_data.start_line(one.name, place) for one, place in places.items())
+    return (
+        f"{fault}, and empty nodes could cause writes to be lost. If most nodes have lost their data for good, see"
+        f" docs/operating/backup.md. Otherwise, start a majority of the nodes, each in its own terminal:\n{lines}"
+    )
+
+
+def _lacks_voters(config: Config, found: dict[int, Path]) -> bool:
+    """Return whether voters may have run on another data directory. `found` has the known directories by node id.
+
+    In a launcher's own directory, a minority may have lost its data, because the cluster must run to rebuild it.
+    """
+    is_own = nearby_data.is_launchers(config.data_path)
+    holders = {node for node, place in found.items() if place == config.data_path}
+    if (elsewhere := found.keys() - holders) and not (is_own and holders):
+        return True
+    # After an interrupted first start, a node may have only the file for its output.
+    absent = {one.id for one in config.nodes if not (is_own and os.path.exists(config.node(one.id).log_file))} - holders
+
+    def are_missing(voters: set[int]) -> bool:
+        may_rebuild = is_own and 2 * len(holders & voters) > len(voters)
+        return bool(elsewhere & voters or (absent & voters and not may_rebuild))
+
+    def voters_of(node: NodeConfig) -> set[int]:
+        try:
+            with open_offline_log(node.log_dir, config.cluster.name, node.id, Path(tempfile.gettempdir())) as log:
+                return log.voters
+        except Fatal:
+            return configured
+
+    configured = {one.id for one in config.nodes}  # Checking these first usually avoids reading the logs.
+    return are_missing(configured) and any(are_missing(voters_of(config.node(node))) for node in holders)
 
 
 def check_ports_free(config: Config) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from vaultdb.cluster.nearby_data import LAUNCHER_LOCK
 from vaultdb.config import ClusterSettings, Config, NodeAddress, SecuritySettings, runtime_root
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
@@ -47,7 +48,7 @@ def record_path(config: Config) -> Path:
 
 def lock_path(config: Config) -> Path:
     """Return the file that a launcher locks while it runs on this data directory."""
-    return config.data_path / "launcher.lock"
+    return config.data_path / LAUNCHER_LOCK
 
 
 def write(config: Config, config_path: Path, identity: ProcessIdentity, started_at: float) -> None:

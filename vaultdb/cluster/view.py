@@ -14,6 +14,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from vaultdb.cluster import nearby_data
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode
 from vaultdb.health.no_answer import NoAnswer
@@ -66,8 +67,12 @@ class ProbedNode:
             over_http = NodeObservation(address=self.node.me, status=self.status, is_down=self.status is None)
         # if it runs, the exit recorded in its status file is from an earlier run
         is_running = self.status is not None or over_http.refuses_status
+        here = self.node.config.data_path
+        found = here if self.supervisor else nearby_data.find(self.node.config, self.node.name)
         return replace(
             over_http,
+            data_path=None if found is None else "" if found == here else str(found),
+            has_run_alone=found is not None and not nearby_data.is_launchers(found),
             error=self.failure or over_http.error,
             is_down=over_http.is_down and self.supervisor is None,
             processes=tuple(map(parse_process, self.processes)),

@@ -159,6 +159,8 @@ class NodeConfig:
         self._joins = joins
         self.may_found = True
         """Whether the node may found a cluster. A launcher clears this once it has seen the node with a log."""
+        self.peers_with_data: dict[int, Path] = {}
+        """The data directories of the other nodes that had data nearby when this node was started, by node id."""
         self.id = address.id
         self.name = address.name
         self.peers = tuple(other for other in config.nodes if other.id != address.id)

@@ -29,6 +29,7 @@ class OfflineLog:
         self._log = log
         self.base_index = log.base_index
         self.last_index = log.last_index
+        self.voters = {*log.memberships[-1][1].voters, *log.memberships[-1][1].outgoing}
         self.commit_index = log.hard_state.commit
         """The commit index as of the node's last write to its log. Later entries may be committed too."""
 

@@ -61,6 +61,10 @@ class NodeObservation:
     """How the node is run (by systemd, in a container or by the launcher), if that is known from a source other than
     `status`.
     """
+    data_path: str | None = None
+    """The data directory in which a command has found the node's data: empty for its own, and None if it found none."""
+    has_run_alone: bool = False
+    """True if no launcher has used that directory."""
     has_lost_data: bool = False
     """True if the node has stopped, or refuses /status, because its data is damaged or lost."""
     awaits_cluster: bool = False

@@ -21,7 +21,11 @@ def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | 
     node has not reported it, it is assumed to be run like the other nodes.
     """
     observer = cluster.observer
-    local = Service(program=tuple(shlex.split(observer.program)), options=observer.options)
+    options = observer.options
+    if node.data_path:
+        at = options.index("--data") if "--data" in options else len(options)
+        options = (*options[:at], "--data", node.data_path, *options[at + 2 :])
+    local = Service(program=tuple(shlex.split(observer.program)), options=options)
     service = _reported_service(node)
     is_reported = service is not None
     service = service or _infer_service(cluster, node)
@@ -32,10 +36,14 @@ def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | 
         if node.host:
             return PACKAGED if cluster.statuses or observer.is_packaged else None
         is_packaged = observer.is_packaged and observer.options[:2] == PACKAGED.options
-        return PACKAGED if is_packaged else replace(local, is_launched=True)
+        if is_packaged:
+            return PACKAGED
+        service = replace(local, is_launched=not any(one.has_run_alone for one in cluster.nodes))
     if not node.host and observer.is_command and (service.is_launched or not is_reported):
-        return replace(service, program=local.program, options=local.options, container=None)
-    return service
+        service = replace(service, program=local.program, options=local.options, container=None)
+    # Nodes that are started by hand may each have their own directory, so that of another node proves nothing.
+    is_guessed = not (is_reported or service.is_launched or service.unit or service.container)
+    return None if is_guessed and "--data" in service.options and node.data_path is None else service
 
 
 def _reported_service(node: NodeObservation) -> Service | None:
@@ -83,10 +91,10 @@ def restart(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
     running = [_reported_service(one) or service for one in cluster.nodes if one.host == node.host and not one.is_down]
     if service.is_launched and any(one.is_launched for one in running):
         return vaultdb_command(cluster, node, "restart", node.name)
+    if service.container is not None and service.container.engine == KUBERNETES:
+        return _container_command(service.container, "delete pod", " --wait=false")  # Its wait may never end.
     if service.container is not None:
-        return _container_command(
-            service.container, "delete pod" if service.container.engine == KUBERNETES else "restart"
-        )
+        return _container_command(service.container, "restart")
     if service.unit is not None:
         return Remedy(_sudo(service) + _quoted_unit(service.unit).systemctl("restart"), node.host)
     if service.is_launched:

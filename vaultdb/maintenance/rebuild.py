@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from vaultdb import config as configuration
-from vaultdb.cluster import processes, record, view
+from vaultdb.cluster import preflight, processes, record, view
 from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
 from vaultdb.cluster.launcher import control, node_control
 from vaultdb.config import Config, NodeAddress, NodeConfig
@@ -91,6 +91,7 @@ class Rebuild:
         rebuilt now, AlreadyOwned if another process is rebuilding it, IoFailed, and any error with which the cluster
         refuses a change.
         """
+        preflight.check_directory(self._config, self._name)
         with self._locked():
             plan = self._plan(force=force)
             node = self._stop_and_replace(plan)

@@ -58,6 +58,12 @@ def spell(message: str) -> str:
     return _ADVICE.sub(rewritten, message) if Path(sys.argv[0]).name in ("launcher.py", "vaultdb") else message
 
 
+def without_data(*words: str) -> str:
+    """Return a shell command line that runs `words` with this program's --config and --set options."""
+    given = (word for option in _given_options() if option[0] != "--data" for word in option)
+    return _printable(f"{program()} {shlex.join([*words, *given])}")
+
+
 def expand_home(path: str) -> str:
     """Expand `~`, which a shell does not do in quotes or in `--data=~/x`, unless the path exists as it is written."""
     return path if os.path.lexists(path) else os.path.expanduser(path)

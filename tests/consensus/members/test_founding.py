@@ -175,3 +175,25 @@ def test_a_cluster_with_learners_waits_for_its_voters(me: int, reason: str) -> N
     decision = FoundingDecision(me, {node: f"node{node}" for node in range(3)}, 0, PATIENCE_NS, learners=[2])
     assert decision.decide(2 * PATIENCE_NS) is None
     assert reason in decision.description
+
+
+def test_no_cluster_is_founded_beside_data_except_by_its_node() -> None:
+    """Node 1 first runs on a wrong directory, and then on the log of an interrupted first start."""
+    three = founding(3)
+    three.with_data = {1: "/data"}
+    for node in (1, 2):
+        three.on_frame(frame(node), 1)
+    assert three.decide(2 * PATIENCE_NS) is None
+    assert "node1 in /data" in three.description
+    three.on_frame(frame(1, VoteRequest(1, 0, 1, 0, 0, False, True)), 2)
+    assert three.decide(2) == Membership((0, 1, 2))
+
+
+@pytest.mark.parametrize(("src", "item"), [(2, HELLO), (1, Heartbeat(1, 0, 3, 0, 0, 0))])
+def test_an_empty_node_does_not_vote_while_most_nodes_with_data_are_silent(src: int, item: PeerItem) -> None:
+    five = founding(5)
+    five.with_data = dict.fromkeys((1, 2, 3), "/data")
+    five.on_frame(frame(1, VoteRequest(1, 0, 1, 0, 0, False, True), EXISTING_ID), 1)
+    assert five.decide(1) is None
+    five.on_frame(frame(src, item, EXISTING_ID), 2)
+    assert five.decide(2) == NOBODY_YET

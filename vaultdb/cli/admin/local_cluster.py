@@ -254,7 +254,8 @@ def restart(options: ClusterOptions, name: str) -> None:
             f"cannot restart {node.name}, because it was not started by `vaultdb start` on this machine; start it with"
             " its original `vaultdb node` command"
         )
-    if not launched and (hint := _other_data_hint(options)):
+    is_local = not discovery.may_run_elsewhere(configuration)
+    if not launched and (hint := _other_data_hint(options) or (is_local and preflight.launch_obstacle(configuration))):
         raise Unavailable(f"cannot restart {node.name}. {hint}")
     warn = partial(advise, err=True)
     if cluster.is_outdated:

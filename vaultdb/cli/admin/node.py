@@ -15,7 +15,7 @@ from vaultdb.cli.console import advise, echo_if_possible
 from vaultdb.cli.options import ClusterOptions, Setting, cluster_options
 from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.client.admin import address_of
-from vaultdb.cluster import discovery, foreground, joining
+from vaultdb.cluster import discovery, foreground, joining, nearby_data, preflight
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, Fatal
 from vaultdb.net import known_members
@@ -74,7 +74,10 @@ def node(
         given = node_guide.with_short_wait(given)
     configuration = memory.fit_to_memory(given, nodes=1)
     try:
-        if seed is not None and name is not None:
+        name = name if name is not None else configuration.node(_id_of(configuration, str(node_id))).name
+        preflight.check_access(configuration, name)
+        preflight.check_directory(configuration, name)
+        if seed is not None:
             this_node = _join(configuration, name, wanted, address_of(seed), listen)
             echo_if_possible(
                 f"{this_node.name} is member {this_node.id} of the cluster, and will serve at {this_node.http_url}."
@@ -84,6 +87,8 @@ def node(
             this_node = configuration.node(_id_of(configuration, node_id))
             if listen is not None:
                 this_node = joining.with_listen(configuration, this_node.name, listen).node(this_node.id)
+            places = {peer.id: nearby_data.find(configuration, peer.name) for peer in this_node.peers}
+            this_node.peers_with_data = {peer: place for peer, place in places.items() if place}
         parts = setting.parts()
         logs.configure(this_node.config.logging, node=this_node.name, process="supervisor")
         if configuration != memory.with_api_cache_share(given, nodes=1):
@@ -93,7 +98,7 @@ def node(
             )
         if directory is not None:
             os.environ["VAULTDB_DATA_DIR"] = given.data_dir  # The commands that the node suggests get it from there.
-            node_guide.start(this_node, options)
+            node_guide.start(this_node)
         code = supervisor.run(this_node, parts.mains)
     except Fatal as error:
         advise(f"Error: {error}", err=True)

@@ -6,8 +6,7 @@ import os
 from dataclasses import replace
 
 from vaultdb.cli.console import echo_if_possible
-from vaultdb.cli.options import ClusterOptions
-from vaultdb.cluster import view
+from vaultdb.cluster import nearby_data, view
 from vaultdb.config import ClusterSettings, Config, NodeConfig
 from vaultdb.net import hosts
 from vaultdb.runtime import clock
@@ -26,14 +25,14 @@ def with_short_wait(config: Config) -> Config:
     return replace(config, cluster=replace(config.cluster, founding_timeout_ms=_LOCAL_FOUNDING_MS))
 
 
-def start(node: NodeConfig, options: ClusterOptions) -> None:
+def start(node: NodeConfig) -> None:
     """Fork a process that prints the node's state whenever it changes, until this process exits."""
 
     def main(link: SupervisorLink) -> int:
         printed = ""
         while not link.stopping:
             clock.sleep_ms(_POLL_MS)
-            if (text := _describe(view.probe_node(node), options)) and text != printed:
+            if (text := _describe(view.probe_node(node))) and text != printed:
                 echo_if_possible(f"\n{text}\n")
                 printed = text
         return 0
@@ -41,7 +40,7 @@ def start(node: NodeConfig, options: ClusterOptions) -> None:
     fork_child("guide", f"vaultdb {node.name} guide", main, release=lambda: None, logging=node.config.logging)
 
 
-def _describe(probed: view.ProbedNode, options: ClusterOptions) -> str:
+def _describe(probed: view.ProbedNode) -> str:
     """Return the message for a node that is ready or has no majority. Its log explains all other states."""
     node, status, data = probed.node, probed.status, probed.node.config.data_path
     if status is None or not probed.has_role or (probed.supervisor or {}).get("pid") != os.getppid():
@@ -56,8 +55,10 @@ def _describe(probed: view.ProbedNode, options: ClusterOptions) -> str:
         f"{node.name} has no majority, so it cannot accept writes. Start at least {needed} more of these nodes, each in"
         " its own terminal:"
     ]
+    if is_new := not (status.voters or status.awaits_cluster or node.peers_with_data):
+        lines.insert(0, f"There is no data in {data}, so the commands below create a new, empty cluster.")
     for peer in (one for one in node.peers if one.id in absent):
-        directory = data.parent / data.name.replace(node.name, peer.name)
+        new = data.parent / data.name.replace(node.name, peer.name) if is_new else None
         place = "" if hosts.is_loopback(peer.host) else f"  # on {peer.host}"
-        lines.append(f"  {options.command_line('-id', peer.name, str(directory))}{place}")
+        lines.append(nearby_data.start_line(peer.name, nearby_data.find(node.config, peer.name) or new) + place)
     return "\n".join(lines)

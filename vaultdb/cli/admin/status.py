@@ -15,9 +15,10 @@ from vaultdb.cli.admin_client import admin_of
 from vaultdb.cli.console import advise
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
-from vaultdb.cluster import discovery, health, logfiles, processes, tables
+from vaultdb.cluster import discovery, health, logfiles, preflight, processes, tables
 from vaultdb.config import LogLevel
 from vaultdb.errors import Unavailable, VaultError
+from vaultdb.runtime.command_line import spell
 
 WAIT_S = 60
 """The timeout of `status --wait` if no number is given."""
@@ -69,9 +70,8 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None, voters:
         for name, reason in [(node.node.name, node.failure) for node in seen.nodes if node.failure]:
             advise(f"{name} failed: {reason}")
         click.echo(f"Nothing is running on this machine with the data directory {cluster.config.data_path}.")
-        click.echo(
-            discovery.other_cluster_hint(cluster.config) or f"To start the cluster: {options.command_line('start')}"
-        )
+        hint = discovery.other_cluster_hint(cluster.config) or spell(preflight.launch_obstacle(options.load()[0]))
+        click.echo(hint or f"To start the cluster: {options.command_line('start')}")
     else:
         from rich.console import Console
 

@@ -70,6 +70,7 @@ class _Bootstrap:
         self._alive_ns = max(timeout_ns, _ALIVE_MIN_NS)
         self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns, node.config.learners)
         self._founding.may_found = node.may_found
+        self._founding.with_data = {peer: str(path) for peer, path in node.peers_with_data.items()}
         me = Sender(node.config.cluster.name, "", node.id, log_id, secrets.randbits(62), 0, 0)
         self._peers.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in node.peers}, me)
         self._local: sockets.Socket | None = None

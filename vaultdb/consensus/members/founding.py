@@ -9,6 +9,7 @@ the nodes in its configuration. Every frame carries the id of its sender's clust
     a node does not know this node's key      wait, because that node may have a cluster
     a silent node accepts connections         wait, likewise: it runs, but may be frozen or unable to reach this node
     its launcher has seen it with a log       wait, because its data was moved or deleted
+    most nodes with data nearby are silent    wait for them or for a leader, because the others may be outdated
 
 A configured learner never founds a cluster, and counts towards no majority. The others still ask it, because after a
 switchover or a recovery it may be a voter.
@@ -28,7 +29,7 @@ from vaultdb.consensus.members.upgrade import check_announcement
 from vaultdb.consensus.peers.format import Offer, PeerFrame, VersionAnnouncement
 from vaultdb.consensus.peers.roster import UNFORMED
 from vaultdb.raft.membership import NOBODY_YET, Membership
-from vaultdb.raft.messages import KINDS, NodeId
+from vaultdb.raft.messages import KINDS, NodeId, VoteRequest
 from vaultdb.raft.quorum import has_quorum
 
 _RAFT_ITEMS = frozenset({*KINDS, Offer})
@@ -65,6 +66,9 @@ class FoundingDecision:
         self.rejected_by: Collection[NodeId] = ()
         """The nodes that are running, but reject this node's connections because they do not know its public key."""
         self.may_found = True
+        self.with_data: dict[NodeId, str] = {}
+        """The nodes that are known to have data, and their data directories."""
+        self._has_leader = False
         self.alive: Collection[NodeId] = ()
         """The nodes that have recently accepted a connection from this node."""
 
@@ -86,6 +90,7 @@ class FoundingDecision:
         if any(type(item) in _RAFT_ITEMS for item in frame.items):
             self._is_member |= cluster_id != ""
             self._is_founded |= cluster_id == ""
+            self._has_leader |= any(type(item) in _RAFT_ITEMS - {VoteRequest} for item in frame.items)
 
     @property
     def cluster_id(self) -> str | None:
@@ -106,12 +111,20 @@ class FoundingDecision:
     def _silent_but_alive(self) -> list[str]:
         return [name for node, name in self._names.items() if node in self.alive and node not in self._cluster_ids]
 
+    @property
+    def _awaited(self) -> list[NodeId]:
+        """The nodes with data that have not reported a cluster, if this node has to wait for some of them."""
+        unheard = [node for node in self.with_data if not self._cluster_ids.get(node)]
+        return [] if self._has_leader or self._is_founded or 2 * len(unheard) <= len(self.with_data) else unheard
+
     def decide(self, now_ns: int) -> Membership | None:
         """Return the membership with which this node's log begins, or None if it is too early to decide.
 
         If this node founds the cluster, the membership consists of all configured nodes. If the node belongs to an
         existing cluster, the membership is empty (NOBODY_YET), and the leader will send the actual members.
         """
+        if self._awaited:
+            return None
         if self._is_member:
             return NOBODY_YET
         if self.cluster_id is not None or self._me in self._first.learners or not self.may_found:
@@ -148,6 +161,11 @@ class FoundingDecision:
             return (
                 f"{name} has no data and is not a member of a cluster: its key is unknown to {others}; add it with"
                 f" `vaultdb add {name}`. To create a new cluster, copy the same `peers` file to all hosts"
+            )
+        if awaited := ", ".join(f"{self._names[node]} in {self.with_data[node]}" for node in self._awaited):
+            return (
+                f"{name} has no data, and is waiting for the nodes that have: {awaited}; start them or, if that data is"
+                f" obsolete, move it away and restart {name}"
             )
         if cluster_id is not None:
             return (
