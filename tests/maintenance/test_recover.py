@@ -414,7 +414,8 @@ def test_a_killed_recovery_starts_over(config: Config, tmp_path: Path) -> None:
         capture_output=True,
     )
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    preflight.check(config)
+    with pytest.raises(WrongIdentity, match="has no data for node0, node1, node2, node4"):  # as before the recovery
+        preflight.check(config)
     assert content_of(source) == before
     assert_recovered(config, source, before)
 

@@ -72,7 +72,7 @@ class ProbedNode:
         return replace(
             over_http,
             data_path=None if found is None else "" if found == here else str(found),
-            has_run_alone=found is not None and not nearby_data.is_launchers(found),
+            has_run_alone=not (found is None or self.supervisor or nearby_data.is_launchers(found)),
             error=self.failure or over_http.error,
             is_down=over_http.is_down and self.supervisor is None,
             processes=tuple(map(parse_process, self.processes)),

@@ -64,7 +64,7 @@ class NodeObservation:
     data_path: str | None = None
     """The data directory in which a command has found the node's data: empty for its own, and None if it found none."""
     has_run_alone: bool = False
-    """True if no launcher has used that directory."""
+    """True if no launcher has used that directory, and the command has found no supervisor to ask."""
     has_lost_data: bool = False
     """True if the node has stopped, or refuses /status, because its data is damaged or lost."""
     awaits_cluster: bool = False
