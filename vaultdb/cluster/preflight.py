@@ -120,8 +120,8 @@ def _check_access(config: Config, paths: list[Path], mode: int) -> None:
         if os.path.exists(path) and not os.access(path, needed) and (owner := path.stat().st_uid) != os.getuid():
             raise IoFailed(
                 f"{path}: Permission denied, because it belongs to {f'user id {owner}' if owner else 'root'}. If"
-                " VaultDB was started as that user by mistake, stop it, and take the data back with `sudo chown -R"
-                f" {os.getuid()}:{os.getgid()} {shlex.quote(str(config.data_path))}`"
+                " VaultDB was started as that user by mistake, and the directory holds only its data, stop it and run"
+                f" `sudo chown -R {os.getuid()}:{os.getgid()} {shlex.quote(str(config.data_path))}`"
             )
 
 
