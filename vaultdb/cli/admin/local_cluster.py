@@ -43,6 +43,7 @@ from vaultdb.net import tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime import logs
 from vaultdb.runtime.command_line import spell
+from vaultdb.runtime.line_sink import LineSink
 from vaultdb.runtime.service import unit_of
 from vaultdb.supervisor import memory, supervisor
 from vaultdb.supervisor.ownership import lock_holder
@@ -59,7 +60,8 @@ def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, deta
     parts = setting.parts()
     announce = partial(_announce, configuration, preflight.redis_port_faults(configuration))
     if not detach:
-        runner = runner_of(configuration, source, parts, echo_if_possible)
+        output = LineSink(1, lambda lost, _: f"{lost:,} of the launcher's messages could not be printed.")
+        runner = runner_of(configuration, source, parts, lambda text: output.write(spell(text)))
         sys.exit(runner.run(lambda serves: announce(serves, "Ctrl-C stops the cluster.")))
 
     serves = start_detached(configuration, source, parts)
