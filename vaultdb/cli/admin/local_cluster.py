@@ -61,8 +61,12 @@ def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, deta
     announce = partial(_announce, configuration, preflight.redis_port_faults(configuration))
     if not detach:
         output = LineSink(1, lambda lost, _: f"{lost:,} of the launcher's messages could not be printed.")
-        runner = runner_of(configuration, source, parts, lambda text: output.write(spell(text)))
-        sys.exit(runner.run(lambda serves: announce(serves, "Ctrl-C stops the cluster.")))
+
+        def echo(text: str) -> None:
+            output.write(spell(text))
+
+        runner = runner_of(configuration, source, parts, echo)
+        sys.exit(runner.run(lambda serves: announce(serves, "Ctrl-C stops the cluster.", echo)))
 
     serves = start_detached(configuration, source, parts)
     to_stop = options.command_line("stop")
@@ -101,20 +105,29 @@ def start_detached(configuration: Config, source: config_reload.ConfigSource, pa
     return daemon.run_detached(background, logfiles.paths(configuration)["launcher"], configuration.logging)
 
 
-def _announce(configuration: Config, redis_faults: dict[str, str], serves: bool, hint: str) -> None:
+def _announce(
+    configuration: Config,
+    redis_faults: dict[str, str],
+    serves: bool,
+    hint: str,
+    echo: Callable[[str], None] = echo_if_possible,
+) -> None:
+    console = Console()
     with contextlib.suppress(OSError):  # a failure to print must not stop the cluster
-        Console().print(tables.endpoints(configuration, redis_faults))
-        for name, fault in redis_faults.items():
-            click.echo(f"{name} cannot listen on its Redis port, {fault}. It serves only HTTP until the port is free.")
-        click.echo(f"The data is stored in {configuration.data_path}.")
+        with console.capture() as table:
+            console.print(tables.endpoints(configuration, redis_faults))
+        echo(table.get().removesuffix("\n"))
+    for name, fault in redis_faults.items():
+        echo(f"{name} cannot listen on its Redis port, {fault}. It serves only HTTP until the port is free.")
+    echo(f"The data is stored in {configuration.data_path}.")
     if not serves:
         found = health.report_of(view.probe_cluster(configuration), Observer.for_this_process("this command"))
         no_leader = (
             f"No leader was elected within {START_DEADLINE_MS // 1000} s. The nodes are still trying; for details,"
             " run `vaultdb status` and `vaultdb logs`."
         )
-        echo_if_possible("\n".join(found.format(found.faults)) or no_leader)
-    echo_if_possible(hint)
+        echo("\n".join(found.format(found.faults)) or no_leader)
+    echo(hint)
 
 
 @click.command()
