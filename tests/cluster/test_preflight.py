@@ -198,3 +198,9 @@ def test_files_that_root_has_left_are_explained(config: Config, pattern: str) ->
                 preflight.check(replace(config, data_dir=name))
         finally:
             os.setresuid(0, 0, 0)
+
+
+def test_a_nearby_cluster_with_another_name_is_ignored(tmp_path: Path) -> None:
+    begin_log(WriteAheadLog(tmp_path / "staging/node0/log", "staging", 0, NOBODY_YET), Membership((0,)))
+    assert preflight.launch_obstacle(five_in(tmp_path)) == ""
+    preflight.check_directory(five_in(tmp_path), "node0")

@@ -8,8 +8,8 @@ import re
 from pathlib import Path
 
 from vaultdb.config import NAME_PATTERN, Config
-from vaultdb.consensus.log.files import has_been_written
-from vaultdb.errors import WrongRelease
+from vaultdb.consensus.log.files import has_been_written, read_header, segment_numbers
+from vaultdb.errors import CorruptData, WrongRelease
 from vaultdb.runtime import command_line
 
 LAUNCHER_LOCK = "launcher.lock"
@@ -42,7 +42,16 @@ def find(config: Config, name: str) -> Path | None:
     if not any(os.path.exists(here / used) for used in (LAUNCHER_LOCK, *names)):
         with contextlib.suppress(OSError):  # The pattern skips data that was moved aside, such as data.old.
             places += sorted(path for path in here.iterdir() if re.fullmatch(NAME_PATTERN, path.name, re.IGNORECASE))
-    return next((place for place in dict.fromkeys(places) if has_data(place / name)), None)
+    found = (place for place in dict.fromkeys(places) if has_data(place / name))
+    return next((place for place in found if place == here or not _is_foreign(config, place / name / "log")), None)
+
+
+def _is_foreign(config: Config, log_dir: Path) -> bool:
+    """Return whether a log is known to belong to a cluster with another name, so that no node here could open it."""
+    try:
+        return any(read_header(log_dir, one)[0].cluster != config.cluster.name for one in segment_numbers(log_dir)[:1])
+    except (OSError, CorruptData, WrongRelease):
+        return False
 
 
 def start_line(name: str, data_path: Path | None) -> str:
