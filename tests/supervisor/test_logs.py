@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import mmap
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -170,3 +172,21 @@ def test_a_log_level_change_applies_to_all_processes_until_the_node_restarts(cap
     os.close(heartbeat_fd)
     written = capfd.readouterr().err
     assert [written.count(word) for word in ("by who was told", "before", "after", "next start")] == [1, 0, 2, 0]
+
+
+def test_an_exception_from_a_signal_handler_does_not_leave_the_sink_locked() -> None:
+    """The api process interrupts an extension that blocks its loop, which may be logging at that moment."""
+    previous = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    try:
+        with open(os.devnull, "wb") as null:
+            sink = LineSink(null.fileno(), "{} {}".format)
+            for _ in range(100):
+                with contextlib.suppress(KeyboardInterrupt):
+                    signal.setitimer(signal.ITIMER_VIRTUAL, 0.001)
+                    for _ in range(1_000_000):
+                        sink.flush()
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
+    with pytest.raises(RuntimeError, match="un-acquired"):
+        sink._changed.release()

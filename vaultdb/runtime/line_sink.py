@@ -35,14 +35,15 @@ class LineSink:
         _sinks.add(self)
 
     def reset(self) -> None:
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()  # `with` on the Condition could leave it locked if a signal handler raises.
+        self._changed = threading.Condition(self._lock)
         self._pending: deque[tuple[bytes, bool]] = deque()
         self._pending_bytes = self.lost = self._lost_audit = 0
         self._has_thread = self._is_blocked = self._has_failed = False
 
     def write(self, line: str, *, is_audit: bool = False) -> None:
         data = (line + "\n").encode(errors="backslashreplace")
-        with self._changed:
+        with self._lock:
             if not self._pending and not self.lost and not (data := data[self._write_at_once(data) :]):
                 return
             if self._pending_bytes < (AUDIT_BUFFER_BYTES if is_audit else BUFFER_BYTES):
@@ -58,11 +59,11 @@ class LineSink:
                 self._changed.wait(_BLOCKED_S)
 
     def flush(self) -> None:
-        with self._changed:
+        with self._lock:
             self._changed.wait_for(lambda: not self._pending, _FLUSH_S)
 
     def _count_lost(self, lines: int, audit_events: int) -> None:
-        with self._changed:
+        with self._lock:
             self.lost += lines
             self._lost_audit += audit_events
 
@@ -85,7 +86,7 @@ class LineSink:
 
     def _run(self) -> None:
         while True:
-            with self._changed:
+            with self._lock:
                 if not self._changed.wait_for(lambda: self._pending, _IDLE_S):
                     self._has_thread = False
                     return
@@ -98,14 +99,14 @@ class LineSink:
             self._count_lost(1, is_audit)
         elif self.lost:
             self._report_lost("")
-        with self._changed:
+        with self._lock:
             self._pending.popleft()
             self._pending_bytes -= len(data)
             self._is_blocked = False
             self._changed.notify_all()
 
     def _report_lost(self, prefix: str) -> bool:
-        with self._changed:
+        with self._lock:
             lost, lost_audit = self.lost, self._lost_audit
         if is_written := self._write_all(f"{prefix}{self._notice(lost, lost_audit)}\n".encode()):
             self._count_lost(-lost, -lost_audit)
