@@ -204,3 +204,9 @@ def test_a_nearby_cluster_with_another_name_is_ignored(tmp_path: Path) -> None:
     begin_log(WriteAheadLog(tmp_path / "staging/node0/log", "staging", 0, NOBODY_YET), Membership((0,)))
     assert preflight.launch_obstacle(five_in(tmp_path)) == ""
     preflight.check_directory(five_in(tmp_path), "node0")
+
+
+def test_dated_log_files_are_not_the_data_of_a_node(tmp_path: Path) -> None:
+    (tmp_path / "log").mkdir()
+    (tmp_path / "log/20251220.log").touch()
+    preflight.check_data_free(five_in(tmp_path))

@@ -22,7 +22,8 @@ def is_launchers(data_path: Path) -> bool:
 
 def has_data(node_dir: Path) -> bool:
     try:
-        return has_been_written(node_dir / "log") or (node_dir / "identity.json").exists()
+        has_segments = any(node_dir.glob("log/00000000*.log"))  # Other programs name their logs by date.
+        return (has_segments and has_been_written(node_dir / "log")) or (node_dir / "identity.json").exists()
     except WrongRelease:
         return True
     except OSError:
