@@ -175,7 +175,8 @@ def _lacks_voters(config: Config, found: dict[int, Path]) -> bool:
             return configured
 
     configured = {one.id for one in config.nodes}  # Checking these first usually avoids reading the logs.
-    return are_missing(configured) and any(are_missing(voters_of(config.node(node))) for node in holders)
+    may_lack = are_missing(configured) or are_missing(configured - config.learners)
+    return may_lack and any(are_missing(voters_of(config.node(node))) for node in holders)
 
 
 def check_ports_free(config: Config) -> None:

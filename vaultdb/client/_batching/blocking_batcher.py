@@ -137,7 +137,7 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             if (batch := self.in_flight.get(thread)) is not None:
                 self._interrupted += [batch]
             self.in_flight.pop(thread, None)
-            for batch in self._interrupted[:]:
+            for batch in self._interrupted and self._interrupted[:]:
                 if all(call.result is not None or call.is_abandoned for call in batch.calls):
                     batch.steps.close()
                     self.order.finish(batch.calls)

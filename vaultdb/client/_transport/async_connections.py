@@ -275,7 +275,10 @@ class AsyncWatchStream:
         if self._process == forks.process() and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._connection.close)
 
-    close = __del__ = abort
+    close = abort
+
+    def __del__(self) -> None:
+        self.abort()
 
 
 def pool_of(request: Request) -> str:

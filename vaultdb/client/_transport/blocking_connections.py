@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -194,7 +194,7 @@ class BlockingConnectionPool:
         self._trust = trust
         self._login = login
         self._process = forks.process()
-        self._idle: dict[NodePort, deque[BlockingConnection]] = {}
+        self._idle: dict[NodePort, deque[BlockingConnection]] = defaultdict(deque)
         self._connecting: set[NodePort] = set()
         self._close_count = 0
 
@@ -311,7 +311,7 @@ class BlockingConnectionPool:
         return None
 
     def _release(self, port: NodePort, connection: BlockingConnection) -> None:
-        idle = self._idle.setdefault(port, deque())
+        idle = self._idle[port]
         if len(idle) < _IDLE_MAX:
             idle.append(connection)
         else:

@@ -74,7 +74,7 @@ def encode_request(request: Request, write_id: WriteId | None) -> bytes:
     words = _ENCODERS[type(request)](request)
     if write_id is not None:
         session, sequence, lowest = write_id
-        words = "VAULT.ONCE", session, str(sequence), str(lowest), *words
+        words = "VAULT.ONCE", session, f"{sequence}", f"{lowest}", *words
     return pack_command(words)
 
 
@@ -148,7 +148,7 @@ def _goes_as_batch(request: Request | Operation) -> bool:
     This matters only with `if_revision=0`. The node then builds different commands for a batch and for a standalone
     write, so it would not recognize a retry over the other protocol as the same write.
     """
-    return isinstance(request, Put | Delete) and request.if_revision == 0
+    return isinstance(request, (Put, Delete)) and request.if_revision == 0
 
 
 def _compare(one: Comparison) -> Words:

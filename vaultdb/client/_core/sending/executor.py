@@ -420,8 +420,9 @@ class RequestExecutor:
             yield from self._process_state().read_router.update(answer.result)
 
     def _observe_revision(self, revision: int) -> None:
-        with self._process_state().lock:
-            self.revision = max(self.revision, revision)
+        with self._state.lock:
+            if revision > self.revision:  # A signal handler could run after a call of `max`.
+                self.revision = revision
 
     def _process_state(self) -> _ProcessState:
         """Return the state of this process, which is reset after a fork."""

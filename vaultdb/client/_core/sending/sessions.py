@@ -188,7 +188,8 @@ class SessionPool:
 
     def _apply_releases(self) -> None:
         while self._released:
-            self._note_abandoned(claim := self._released[0])
+            if (claim := self._released[0]).undecided is not None:
+                self._note_abandoned(claim)
             for session in self._sessions:
                 if claim.id is not None and session.id == claim.id.session:
                     session.pending.pop(claim.id.sequence, None)
