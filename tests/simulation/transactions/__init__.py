@@ -8,5 +8,6 @@ look at their replies and at the committed log.
     node       the api and storage processes of one node, and its connection to the log
     clients    connections and their random commands
     checks     what each command has changed, and the rules that this must obey
+    oracle     a sequential store, which must explain all replies and the final data
     cluster    one seed: clients, revocations and faults, after which nothing may be left
 """

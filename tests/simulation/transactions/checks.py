@@ -17,7 +17,7 @@ from vaultdb.api.resp.txn.pages import PageLoader, open_collection
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import StateMachine
-from vaultdb.kv.store import VALUE_FIELD, binding_of, root_of
+from vaultdb.kv.store import TTL_EXPIRED, VALUE_FIELD, binding_of, root_of
 from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import unpack
 
@@ -30,8 +30,12 @@ _TARGETS = {commands.TURN: "turn", commands.HOLD: "hold", commands.WAIT: "waiter
 
 
 class Checks:
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, world: World, pace_ns: int) -> None:
+        """`pace_ns` is the time for which a write may wait for its batch, after its last check."""
+        self._world, self._pace_ns = world, pace_ns
+        self.expiries: list[tuple[str, int]] = []
+        self.late_writes: list[bytes] = []
+        """The keys that were written after their deadline, and not by a holder."""
         self.clients: list[Client] = []
         self.counts: Counter[str] = Counter()
         self.store = MemoryStore()
@@ -47,29 +51,38 @@ class Checks:
         machine, author = self.machine, ""
         is_small = len(proposal.payload) <= limits.SMALL_ENTRY_BYTES
         machine.begin(machine.applied_index + 1, stamp_ms, 0, is_small=is_small)
-        for key, value in machine._state.changes.items():
-            if value is None and key.startswith(b"cache/"):
-                self.counts["expiries"] += 1
-                if not 0 <= (late_ms := stamp_ms - binding_of(self.store.data[key])[0]) <= _EXPIRY_LATE_MS_MAX:
-                    raise Violation(f"{key!r} has expired {late_ms} ms after its deadline")
-        machine.write()
+        self._write()
         for position, item in enumerate(unpack(proposal.payload)):
             machine.apply([item], continues_proposal=position > 0)
             changes = dict(machine._state.changes)
-            machine.write()
+            self._write()
             if type(item) is str:
                 author = item
             elif type(item) is list and proposal.origin is not None:
                 self._check_command(proposal, author, _kind_of(item[1]), changes)
 
+    def _write(self) -> None:
+        """Check and record the expiries, and write all changes to the store."""
+        for _, log_ms, flat, *cause in self.machine._state.events:
+            for key in flat[::2] if cause == [TTL_EXPIRED] else ():
+                self.counts["expiries"] += 1
+                self.expiries.append((key.decode(), self._world.now_ns))
+                if not 0 <= (late_ms := log_ms - binding_of(self.store.data[key])[0]) <= _EXPIRY_LATE_MS_MAX:
+                    raise Violation(f"{key!r} has expired {late_ms} ms after its deadline")
+        self.machine.write()
+
     def _check_command(self, proposal: Proposal, author: str, kind: str, changes: dict[bytes, Any]) -> None:
         node = proposal.origin
         self.counts[f"{kind}s"] += 1
         self._world.note(f"{node.name} commits a {kind} by {author or 'itself'}, which changes {[*changes][:4]}")
-        if (late_ns := proposal.sent_ns - node.revoked_ns.get(author, proposal.sent_ns)) > 0:
+        if (late_ns := proposal.sent_ns - node.revoked_ns.get(author, proposal.sent_ns)) > self._pace_ns:
             raise Violation(f"{node.name} proposed a {kind} for {author} {in_seconds(late_ns)} s after its revocation")
         before, after = Counter[bytes](), Counter[bytes]()
         for key, value in changes.items():
+            if value is not None and kind != "hold" and 0 < binding_of(value)[0] <= self.machine.clock_ms:
+                self.late_writes.append(key)
+            if key.startswith(b"ttl/"):
+                continue
             before.update(self._contents.get(key, ()))
             self._contents[key] = self._contents_of(value)
             after.update(self._contents[key])
@@ -101,9 +114,10 @@ class Checks:
         self._world.note(f"{request} takes effect")
         if request.revision:
             raise Violation(f"{request} took effect twice")
-        request.revision, request.element = self.machine.revision, element
+        request.revision, request.element, request.committed_ns = self.machine.revision, element, self._world.now_ns
         self.counts["blocking_pops" if request.blocks else "effects"] += 1
-        if request.blocks and (late_ns := proposal.sent_ns - (request.client.left_ns or proposal.sent_ns)) > 0:
+        late_ns = proposal.sent_ns - (request.client.left_ns or proposal.sent_ns)
+        if request.blocks and late_ns > self._pace_ns:
             raise Violation(f"{request} was proposed {in_seconds(late_ns)} s after its client had left")
 
     # The checks at the end of a run.
@@ -121,10 +135,10 @@ class Checks:
             self.counts["answered" if request.is_answered else "abandoned"] += 1
             if not request.replies_left:
                 _check_reply(request)
-            if is_undisturbed and request.is_answered and request.error:
+            if is_undisturbed and request.is_answered and request.error and not request.exceeds_limit:
                 raise Violation(f"{request} failed without a fault: {request.error}")
         for request in takewhile(lambda one: one.is_short or one.is_answered, client.requests):
-            if is_undisturbed and request.writes and not (request.revision or request.blocks):
+            if is_undisturbed and request.writes and not (request.revision or request.blocks or request.exceeds_limit):
                 raise Violation(f"the short command {request} was dropped")
 
     def stored(self, prefix: bytes) -> list[tuple[bytes, bytes]]:

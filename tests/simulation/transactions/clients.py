@@ -1,7 +1,8 @@
 """Redis connections and their commands.
 
 Every write has a unique *tag*, such as `<7.2>` for the third command of client 7. It stores this tag in a key's name, a
-hash or a list, so the committed data shows whether and when the command took effect.
+hash or a list, so the committed data shows whether and when the command took effect. Only the writes to keys
+that expire or are overwritten store none, and are left to the oracle.
 """
 
 from __future__ import annotations
@@ -9,27 +10,47 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import hiredis
 
 from tests.simulation.transactions.node import Node
-from tests.simulation.transactions.scripts import WORK
 from tests.simulation.world import World
+from vaultdb import limits
+from vaultdb.runtime.clock import wall_ms
 
 LISTS = ("list/a", "list/b")
+READS = ("GET", "LRANGE", "HKEYS", "SMEMBERS")
 OPERATIONS_MAX = 100
 """The simulation's limit for one command. A script that writes more keys is replicated in pieces."""
-_END = "redis.call('SET', KEYS[1], '') return redis.call('GET', ARGV[2])"
+_SCRIPT = """
+local replies = {}
+for _, command in ipairs(ARGV) do
+    local words = {}
+    for word in command:gmatch('%S+') do words[#words + 1] = word end
+    if words[1] == 'WORK' then
+        for _ = 1, words[2] do redis.log(0, '') redis.call('PING') end
+    elseif words[1] == 'CLEAR' then
+        for _, key in ipairs(redis.call('KEYS', words[2])) do redis.call('DEL', key) end
+    elseif words[1] ~= 'REQUIRE' then
+        replies[#replies + 1] = redis.call(unpack(words))
+    elseif redis.call('EXISTS', words[2]) == 0 then
+        break
+    end
+end
+return replies
+"""
+"""Executes its arguments as commands. WORK computes for some steps, CLEAR deletes the keys that match a pattern, and
+REQUIRE ends the script if a key is missing.
+"""
 SCRIPTS = {
-    "idle": WORK,
-    "compute": WORK + _END,
-    "count": f"redis.call('LLEN', KEYS[2]) {WORK} {_END}",
-    "produce": f"{WORK} redis.call('RPUSH', KEYS[2], KEYS[1]) return redis.call('GET', ARGV[2])",
-    "quote": f"redis.call('GET', 'price') redis.call('HLEN', 'hash') {WORK} {_END}",
-    "fill": f"for n = 0, {OPERATIONS_MAX} do redis.call('SET', 'bulk/' .. n, '') end {_END}",
-    "clear": f"for _, key in ipairs(redis.call('KEYS', 'cache/*')) do redis.call('DEL', key) end {WORK} {_END}",
+    "compute": "WORK {steps}; SET done/@ 1",
+    "count": "LLEN {key}; WORK {steps}; SET done/@ 1",
+    "produce": "WORK {steps}; RPUSH {key} @",
+    "quote": "GET price; HLEN hash; WORK {steps}; SET done/@ 1",
+    "fill": "".join(f"SET bulk/{number} 1; " for number in range(OPERATIONS_MAX + 1)) + "SET done/@ 1",
+    "clear": "CLEAR cache/*; WORK {steps}; SET done/@ 1",
 }
 
 
@@ -39,8 +60,16 @@ class Request:
     tag: str
     name: str
     replies_left: int
+    packed: bytes
+    commands: list[list[str]]
+    """What it executes, without MULTI, EVAL or VAULT.IDEMPOTENT."""
     writes: bool = True
-    """Whether the request changes something whenever it succeeds."""
+    """Whether the request stores its tag, or takes an element, whenever it succeeds."""
+    exceeds_limit: bool = False
+    retries: list[Request] = field(default_factory=list)
+    sent_ns: int = 0
+    sent_log_ms: int = 0
+    committed_ns: int = 0
     is_short: bool = True
     blocks: bool = False
     reply: Any = None
@@ -59,6 +88,10 @@ class Request:
     def error(self) -> str:
         return str(self.reply) if isinstance(self.reply, hiredis.ReplyError) else ""
 
+    @property
+    def has_succeeded(self) -> bool:
+        return not (self.replies_left or self.error)
+
 
 class Client(asyncio.Transport):
     """One connection. It is also the transport that the node writes to."""
@@ -71,7 +104,7 @@ class Client(asyncio.Transport):
         self.left_ns: int | None = None
         self._world, self._number = world, number
         self._reader = hiredis.Reader()
-        self._unsent = b""
+        self._unsent: list[Request] = []
         self._is_closing = False
         self._protocol = node.connections()
         self._protocol.connection_made(self)
@@ -83,27 +116,63 @@ class Client(asyncio.Transport):
     def _next_tag(self) -> str:
         return f"<{self._number}.{len(self.requests)}>"
 
-    def add(self, text: str, **properties: bool) -> Request:
-        """Add a request to the pipeline. In `text`, `@` stands for the tag, and `;` separates commands."""
+    def add(self, text: str, *, keys: str | None = None, once: bool = False, **properties: bool) -> Request:
+        """Add a request to the pipeline. In `text`, `@` stands for the tag, and `;` separates commands.
+
+        With `keys`, the commands form a script that declares those. Otherwise, several commands form a MULTI block.
+        VAULT.IDEMPOTENT is used with `once`, and at random wherever it is allowed.
+        """
         tag = self._next_tag
-        commands = [command.split() for command in text.replace("@", tag).split(";")]
-        for words in commands:
-            self._unsent += hiredis.pack_command(tuple(SCRIPTS.get(word, word) for word in words))
-        request = Request(self, tag, commands[0][0], len(commands), **properties)
-        self.requests.append(request)
-        self.unanswered.append(request)
-        self._world.note(f"{tag} is {text[:80]}")
+        sent = commands = [command.split() for command in text.replace("@", tag).split(";")]
+        if keys is not None:
+            declared = keys.replace("@", tag).split()
+            sent = [["EVAL", _SCRIPT, len(declared), *declared, *map(" ".join, commands)]]
+        elif len(commands) > 1:
+            sent = [["MULTI"], *commands, ["EXEC"]]
+        name = sent[0][0]
+        if once or (name not in ("AUTH", "MULTI", "BLPOP", "BLMOVE", *READS) and self._world.chance(0.2)):
+            sent = [["VAULT.IDEMPOTENT", tag, *sent[0]]]
+        self._world.note(f"{tag} is {sent[0][0]}: {text[:80]}")
+        packed = b"".join(hiredis.pack_command(tuple(words)) for words in sent)
+        return self._queue(Request(self, tag, name, len(sent), packed, commands, **properties))
+
+    def add_retry(self, first: Request) -> None:
+        """Repeat a request that has an idempotency key and stores no tag."""
+        self._world.note(f"{self._next_tag} repeats {first}")
+        first.retries.append(self._queue(Request(self, self._next_tag, first.name, 1, first.packed, [], writes=False)))
+
+    def _queue(self, request: Request) -> Request:
+        for queue in (self.requests, self.unanswered, self._unsent):
+            queue.append(request)
         return request
 
-    def add_script(self, name: str, steps: int, key: str = "") -> Request:
-        text = f"EVAL {name} {2 if key else 1} done/@ {key} {steps} secret/{self.token}"
-        return self.add(text, is_short=not steps and name not in ("fill", "clear"))
+    def add_script(self, name: str, steps: int, key: str = "", *, declares: bool = True) -> Request:
+        text = f"{SCRIPTS[name].format(steps=steps, key=key)}; GET secret/{self.token}"
+        return self.add(text, keys=f"done/@ {key}" * declares, is_short=not steps and name not in ("fill", "clear"))
+
+    def add_over_limit(self, *, once: bool) -> None:
+        long_value, long_key = f"SETRANGE done/@ {limits.VALUE_BYTES_MAX} 1", f"SET {'k' * limits.KEY_BYTES_MAX}@ 1"
+        text, keys = self._world.rng.choice((long_value, long_key)), self._world.rng.choice((None, ""))
+        self.add(text, keys=keys, once=once, is_short=False, exceeds_limit=True).commands = []
+
+    def add_expiring(self, group: str, *, once: bool = False) -> Request:
+        """Add a write to one of the keys of a group, which have TTLs."""
+        rng, value = self._world.rng, 1_000 * (100 * self._number + len(self.requests))
+        ttl_ms, at_ms = rng.choice((30, 500, 3_000)), wall_ms() + rng.choice((100, 1_000, 20_000))
+        texts = (
+            *("INCR #hits", f"SET #hits {value} KEEPTTL", f"SET #hits {value} XX PX {ttl_ms}", "DEL #hits"),
+            *(f"SET #lock {value} NX PXAT {at_ms}", f"SET #lock {value} PXAT {at_ms}", f"PEXPIREAT #cart {at_ms}"),
+            *(f"RPUSH #inbox {value}", f"PEXPIRE #inbox {ttl_ms}", f"HSET #cart {value} 1", "SADD #seen old"),
+        )
+        return self.add(
+            rng.choice(texts).replace("#", group), keys=rng.choice((None, None, "")), once=once, writes=False
+        )
 
     def add_random(self, *, has_own_token: bool) -> None:
         """BLPOP stores no tag. Only its token shows whose it was, so no other connection may have that token."""
         rng = self._world.rng
         key, timeout_s, steps = rng.choice(LISTS), rng.choice((0.05, 1, 10)), rng.choice((0, 0, 1, 5, 25))
-        match rng.randrange(16):
+        match rng.randrange(17):
             case 0:
                 self.add("SET done/@ 1")
             case 1:
@@ -113,7 +182,7 @@ class Client(asyncio.Transport):
             case 3 | 4:
                 self.add(f"RPUSH {key} @{'.' * rng.choice((0, 1_500))}")
             case 5:
-                self.add(f"MULTI; RPUSH {key} @; INCR price; GET secret/{self.token}; EXEC")
+                self.add(f"RPUSH {key} @; INCR price; GET secret/{self.token}")
             case 6:
                 self.add(f"GET secret/{self.token}", writes=False)
             case 7:
@@ -123,14 +192,18 @@ class Client(asyncio.Transport):
             case 8 | 9 | 10:
                 self.add(f"BLMOVE {key} taken/@ LEFT LEFT {timeout_s}", is_short=False, blocks=True)
             case 11 | 12 | 13:
-                self.add_script(rng.choice(("count", "produce")), steps, key)
+                self.add_script(rng.choice(("count", "produce")), steps, key, declares=self._world.chance(0.8))
+            case 14:
+                self.add("SET done/@ 1; SET price 2", keys="")
             case _:
                 self.add_script(rng.choice(("compute", "quote", "quote", "fill")), steps)
 
     def send(self) -> None:
-        data, self._unsent = self._unsent, b""
-        if data and self.left_ns is None:
-            self._protocol.data_received(data)
+        requests, self._unsent = self._unsent, []
+        for request in requests:
+            request.sent_ns, request.sent_log_ms = self._world.now_ns, self.node.log_ms
+        if requests and self.left_ns is None:
+            self._protocol.data_received(b"".join(request.packed for request in requests))
 
     def leave(self) -> None:
         """Close the connection in one of the two ways that a node can see."""

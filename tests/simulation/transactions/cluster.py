@@ -17,19 +17,21 @@ from tests.simulation.transactions.checks import SECRET, Checks
 from tests.simulation.transactions.clients import LISTS, OPERATIONS_MAX, Client
 from tests.simulation.transactions.loop import VirtualLoop, use_world
 from tests.simulation.transactions.node import Node, Proposal
+from tests.simulation.transactions.oracle import check_values, final_reads
 from tests.simulation.transactions.scripts import STEP_MS, use_runners
 from tests.simulation.world import World
 from vaultdb import limits
 from vaultdb.api.auth import token_table
 from vaultdb.api.auth.rights import ALL_RIGHTS
-from vaultdb.api.gateway import pieces
+from vaultdb.api.gateway import pieces, writes
+from vaultdb.api.gateway.ipc.batcher import PACE_NS
 from vaultdb.api.resp.txn import pages
 from vaultdb.api.resp.txn.permits import PERMITS_MAX
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
 from vaultdb.kv.execution.pieces import UPLOAD_MS
 from vaultdb.net import tokens
-from vaultdb.runtime.clock import wall_ms
+from vaultdb.runtime.clock import NS_PER_MS, wall_ms
 from vaultdb.wire.codec import pack
 
 _CLIENTS = 24
@@ -46,7 +48,8 @@ class TransactionCluster:
         self.seed = seed
         self.world = World(seed, keep_all=keep_all)
         self.loop = VirtualLoop(self.world)
-        self.checks = Checks(self.world)
+        self.is_paced = seed % 3 == 2
+        self.checks = Checks(self.world, (PACE_NS + NS_PER_MS) * self.is_paced)
         self.has_tokens = self.world.chance(0.8)
         self._has_faults = seed % 2 == 1
         self._rng = self.world.rng
@@ -58,6 +61,9 @@ class TransactionCluster:
             use_world(patches, self.world)
             runners = use_runners(patches, self.loop)
             patches.setattr(limits, "COMMAND_OPERATIONS_MAX", OPERATIONS_MAX)
+            patches.setattr(limits, "EXPIRIES_PER_ENTRY", 3)
+            patches.setattr(limits, "EXPIRIES_PER_SMALL_ENTRY", 1)
+            patches.setattr(writes, "_PACED_WRITERS_MIN", 1)
             patches.setattr(pieces, "PIECE_BYTES", limits.KIB)
             patches.setattr(pages, "CACHE", pages.PageCache())
             patches.setattr(limits, "PAGE_CACHE_BYTES_MAX", 0)  # The nodes would otherwise share their pages.
@@ -89,13 +95,17 @@ class TransactionCluster:
         await asyncio.sleep(0.1)
         faults = [self._disturb(node) for node in self._nodes if self._has_faults]
         clients = [*map(self._use, range(_CLIENTS)), self._clear_cache(), self._delay_pop()]
-        await asyncio.gather(*clients, self._revoke(), *faults)
+        clients += [self._write_late("ttl/many/"), self._write_late("ttl/deferred/"), self._abandon_refusal()]
+        await asyncio.gather(*clients, *[self._retry() for _ in range(8)], self._revoke(), *faults)
         await self._until("a closed connection is still busy", lambda: not any(n.connections.open for n in self._nodes))
         await asyncio.sleep(10)
+        if self.seed % 4 == 0:
+            await self._pass_slow_scripts()
         for client in self.checks.clients:
             is_valid = not self.has_tokens or client.token in self._tokens
             self.checks.check_client(client, is_undisturbed=is_valid and not self._has_faults)
         await self._check_nothing_is_left()
+        await self._check_values()
 
     async def _stop(self) -> None:
         for node in self._nodes:
@@ -159,6 +169,78 @@ class TransactionCluster:
             await self._pause(1)
             client.leave()
 
+    async def _write_late(self, group: str) -> None:
+        """Write to keys that are overdue, either because many expire together or because a script has deferred that."""
+        await self._pause(_LOAD_S)
+        client = await self._connect(_LASTING_TOKENS[1])
+        keys = [group + name for name in ("hits", "lock", "inbox", "cart", "seen")]
+        texts = ["MSET #hits 100 #lock 1; RPUSH #inbox old; HSET #cart old 1; SADD #seen old; SET #flag 1 PX 600"]
+        texts += [f"PEXPIRE {key} 2000" for key in keys]
+        if "many" in group:
+            client.add(";".join(f"SET {group}{number} 1 PX 1990" for number in range(40)), writes=False)
+        client.add(";".join(texts).replace("#", group), writes=False)
+        await self._exchange(client)
+        if "deferred" in group:
+            text = self._rng.choice(("REQUIRE #flag; WORK 15; INCR #hits", "WORK 20; INCR #hits")).replace("#", group)
+            client.add(text, keys=" ".join([f"{group}flag", *keys]), writes=False, is_short=False)
+            client.send()
+        await asyncio.sleep(1.9)
+        writers = [await self._connect(_LASTING_TOKENS[0]) for _ in range(3)]
+        for _ in range(2):
+            for writer in writers:
+                writer.add(f"GET {group}hits", writes=False)
+                writer.add_expiring(group)
+            await asyncio.gather(*map(self._exchange, writers))
+        for one in (client, *writers):
+            one.leave()
+
+    async def _retry(self) -> None:
+        """Send a request twice. The first may have been answered, be in flight, or have been abandoned."""
+        await self._pause(_LOAD_S)
+        first, second = [await self._connect(_LASTING_TOKENS[0]) for _ in range(2)]
+        second.add_retry(first.add_expiring("ttl/retried/", once=True))
+        first.send()
+        await self._pause(self._rng.choice((0.01, 1)))
+        if self.world.chance(0.3):
+            first.leave()
+        for client in (second, first):
+            await self._exchange(client)
+            client.leave()
+
+    async def _abandon_refusal(self) -> None:
+        """Leave a pipeline in which a write follows a request that exceeds a limit."""
+        await self._pause(_LOAD_S)
+        client = await self._connect(_LASTING_TOKENS[1])
+        client.add("HSET hash @ 1")
+        client.add_over_limit(once=self.world.chance(0.7))
+        client.add("SET done/@ 1")
+        client.send()
+        client.leave()
+
+    async def _pass_slow_scripts(self) -> None:
+        """While slow scripts take turns at a key, a script that declares no keys writes it. It may wait for them three
+        times (docs/internals/waiting.md), and must not delay such a script for another key.
+        """
+        workers, steps = [await self._connect(_LASTING_TOKENS[0], node) for node in self._nodes], 20
+        writer, other = [await self._connect(_LASTING_TOKENS[1], self._nodes[0]) for _ in range(2)]
+
+        async def repeat(client: Client, text: str, keys: str, limit_s: float) -> None:
+            while writer.unanswered:
+                request = client.add(text, keys=keys, writes=False)
+                client.send()
+                await self._until(f"{request} still waits beside slow scripts", lambda: not client.unanswered, limit_s)
+
+        async def write(limit_s: float) -> None:
+            await asyncio.sleep(2)
+            writer.send()
+            await self._until("a script still waits beside slow scripts", lambda: not writer.unanswered, limit_s)
+
+        writer.add(self._rng.choice(("SET runs 0", "SET runs 0", "INCR runs")), keys="", writes=False)
+        limit_s = 3 * len(workers) * (steps + 3) * STEP_MS / 1_000
+        slow = [repeat(worker, f"WORK {steps}; INCR runs", "runs", limit_s) for worker in workers]
+        await asyncio.gather(*slow, write(limit_s), repeat(other, "SET unrelated 0", "", 1))
+        await asyncio.sleep(2)
+
     async def _revoke(self) -> None:
         for _ in range(self._rng.choice((0, 2, 4))):
             await self._pause(_LOAD_S / 2)
@@ -209,6 +291,16 @@ class TransactionCluster:
 
     # The end of a run.
 
+    async def _check_values(self) -> None:
+        requests = [request for client in self.checks.clients for request in client.requests]
+        reader = await self._connect(_LASTING_TOKENS[0])
+        requests += [reader.add(text, writes=False) for text in final_reads(requests)]
+        await self._exchange(reader)
+        self.checks.check_client(reader, is_undisturbed=True)
+        check_values(requests, self.checks.expiries)
+        if self.checks.late_writes:
+            raise Violation(f"{self.checks.late_writes} were written after their deadlines")
+
     async def _check_nothing_is_left(self) -> None:
         for node in self._nodes:
             if node.gateway.gate.holds or node.gateway.gate.turn_listeners:
@@ -235,7 +327,7 @@ class TransactionCluster:
         del clients[PERMITS_MAX if self.has_tokens else -1 :]  # A single owner does not get all permits.
         steps, began_s = 40, self.loop.time()
         for client in clients:
-            client.add(f"EVAL idle 0 {steps}", writes=False)
+            client.add(f"WORK {steps}", keys="", writes=False)
         await asyncio.gather(*map(self._exchange, clients))
         for client in clients:
             self.checks.check_client(client, is_undisturbed=True)
@@ -247,7 +339,7 @@ class TransactionCluster:
         failure = f"the pipeline up to {client.requests[-1]} has not ended"
         await self._until(failure, lambda: not client.unanswered or client.left_ns is not None)
 
-    async def _until(self, failure: str, is_done: Callable[[], bool], timeout_s: int = _END_S) -> None:
+    async def _until(self, failure: str, is_done: Callable[[], bool], timeout_s: float = _END_S) -> None:
         deadline_s = self.loop.time() + timeout_s
         while not is_done():
             if self.loop.time() > deadline_s:

@@ -18,7 +18,7 @@ from greenlet import getcurrent
 from tests import time_slices
 from tests.simulation.world import World
 from vaultdb.runtime import clock
-from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _BOOT_NS = 1_000 * NS_PER_S
 _EPOCH_NS = 1_800_000_000 * NS_PER_S
@@ -75,6 +75,10 @@ class Pipe:
     def _deliver(self) -> None:
         function, arguments = self._calls.popleft()
         function(*arguments)
+
+
+def wall_ms_at(now_ns: int) -> int:
+    return (_EPOCH_NS + now_ns) // NS_PER_MS
 
 
 def use_world(patches: pytest.MonkeyPatch, world: World) -> None:

@@ -74,6 +74,11 @@ class Node:
         self._applied = AppliedTable(mmap.mmap(-1, mmap.PAGESIZE))
         self.start()
 
+    @property
+    def log_ms(self) -> int:
+        """The time of the latest committed entry, which this node may not have yet."""
+        return self._cluster.checks.machine.clock_ms
+
     def start(self) -> None:
         self._consensus_link = Link(self._loop, self._on_request)
         self._storage_link = Link(self._loop, self.storage.link.try_send)
@@ -88,6 +93,7 @@ class Node:
             counters=ApiCounters(),
             applied=self._applied,
             commands_in_use=lambda: NEWEST.commands,
+            is_contended=lambda _: self._cluster.is_paced,
         )
         api.readiness.interval_ns = security.cut_off_ms * NS_PER_MS // 3
         self.connections = RedisConnections(

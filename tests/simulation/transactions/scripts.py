@@ -19,8 +19,7 @@ from vaultdb.api.resp.txn.scripts import process_client
 from vaultdb.runtime.clock import NS_PER_MS
 
 STEP_MS = 60
-WORK = "for _ = 1, ARGV[1] do redis.log(0, '') redis.call('PING') end "
-"""Lua code that computes for ARGV[1] steps. In the simulation, each call of `redis.log` takes STEP_MS."""
+"""In the simulation, each call of `redis.log` takes this long."""
 
 
 class Runner(greenlet):
