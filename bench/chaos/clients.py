@@ -31,6 +31,7 @@ from bench.chaos.watchers import WATCHERS
 from bench.chaos.workload import conflated, feed, queued
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.collections import CollectionLoad, RedisTransport
+from bench.chaos.workload.expiring import ExpiringCounters
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.limited import LimitedPutOp
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
@@ -225,7 +226,9 @@ class _ClientWorker:
     async def _run_scripts(self, client_id: int) -> None:
         kind = UncomparedReads if self._spec.is_control else RedisTransport
         workload = WorkloadState(client_id, random.Random(self._generator.random()))
-        await ScriptLoad(kind, self._spec.addresses, workload, self._record).run(self._stopping)
+        scripts = ScriptLoad(kind, self._spec.addresses, workload, self._record)
+        counters = ExpiringCounters(RedisTransport(self._spec.addresses, workload.rng), workload, self._record)
+        await asyncio.gather(scripts.run(self._stopping), counters.run(self._stopping))
 
     async def _run_conflated_feed(self, client_id: int, max_delay_s: float | None) -> None:
         rng = random.Random(self._generator.random())

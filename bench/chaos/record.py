@@ -44,6 +44,8 @@ class ClientRecord:
     """A message for each read that found an imported list incomplete or out of date."""
     script_outcomes: dict[str, str] = field(default_factory=dict)
     """The outcome of each booking that was made with a script, by its unique name."""
+    lost_increments: list[tuple[int, str]] = field(default_factory=list)
+    """For each increment that used an overdue counter, the time at which its round began, and a message."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

@@ -166,7 +166,7 @@ def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_
         chaos_run.records.append(probe)
         chaos_run.problems += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
         try:
-            chaos_run.silent_revisions += 1  # The script's source is stored once.
+            chaos_run.silent_revisions += 2  # The source of each script is stored once.
             with cluster.on_client_host():
                 chaos_run.problems += asyncio.run(_check_progress(addresses, probe))
                 chaos_run.queues = asyncio.run(_read_queues(addresses[0]))

@@ -13,7 +13,7 @@ from bench.chaos import controls
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.watchers import NativeRecordingWatcher
-from bench.chaos.workload import scripts
+from bench.chaos.workload import expiring, scripts
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.collections import RedisTransport
 from bench.checkers.watches import WatchTrace
@@ -59,6 +59,29 @@ def test_only_planted_bugs_are_reported(address: MachineAddress, monkeypatch: py
     else:
         assert report == ""
         assert record.outcomes[scripts.LARGE, DONE] == 2
+
+
+class OverdueCounters(RedisTransport):
+    """A planted bug: the counters outlive their deadline."""
+
+    async def call(self, *words: str | int) -> Any:
+        return await super().call(*(words[:3] if words[0] == "SET" and "INCR" in str(words[1]) else words))
+
+
+@pytest.mark.system
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "lost"), [(RedisTransport, 0), (OverdueCounters, 2)])
+def test_only_increments_of_overdue_counters_are_reported(address: MachineAddress, kind: type, lost: int) -> None:
+    rng, record = random.Random(1), ClientRecord("native")
+
+    async def run() -> None:
+        transport = kind([address], rng)
+        transport.timeout_s = PATIENCE_S
+        await expiring.ExpiringCounters(transport, WorkloadState(lost, rng), record).run_round(asyncio.Event())
+        await transport.close()
+
+    asyncio.run(run())
+    assert [len([*expiring.violations([record], switched_ns)]) for switched_ns in (0, 1 << 62)] == [lost, 0]
 
 
 def test_an_acknowledged_booking_must_have_taken_effect() -> None:
