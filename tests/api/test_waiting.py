@@ -28,9 +28,11 @@ from vaultdb.api.model.node import write, write_all
 from vaultdb.api.model.results import ReadValues
 from vaultdb.api.model.token_requests import RoleSpec
 from vaultdb.api.resp.txn import attempt
+from vaultdb.api.resp.txn.tickets import Hold
 from vaultdb.errors import BrokenInvariant, Busy, Unauthorized, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.waiting.turns import hash_held_keys
+from vaultdb.versions import NEWEST
 
 stalls = test_progress.stalls
 
@@ -103,6 +105,33 @@ def test_a_delayed_pop_is_proposed_only_for_a_connected_client(pop: Any, has_lef
         await until(lambda: not worker.node.gate.turn_listeners)
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_retry", [False, True])
+@pytest.mark.parametrize("words", [("APPEND", "full", 1), ("SET", "k" * (limits.KEY_BYTES_MAX + 1), 1)])
+def test_an_abandoned_pipeline_ends_at_a_limit_inside_a_wrapper(words: Any, is_retry: bool) -> None:
+    async def scenario() -> None:
+        client, request = PatientClient(), ("VAULT.IDEMPOTENT", "id", *words)
+        await client.ask(("SET", "full", bytes(limits.VALUE_BYTES_MAX)), *[request, ("DEL", "full")] * is_retry)
+        client.send(("SADD", "source", 1), request, ("DEL", "source"))
+        client.protocol.eof_received()
+        await client.replies()
+        assert await PatientClient(client.node).ask(("EXISTS", "source")) == [1]
+
+    asyncio.run(scenario())
+
+
+def test_an_abandoned_pipeline_ends_at_a_refused_batch() -> None:
+    async def scenario(node: ServedNode) -> None:
+        await node.create("desk")
+        await node.limit("desk", writes=0)
+        client = await node.redis("desk", PatientClient)
+        client.send(("VAULT.BATCH", 1, "PUT", "a", 1), ("PING",))
+        client.protocol.eof_received()
+        (reply,) = await client.replies()
+        assert reply[1].startswith("-TRYAGAIN")
+
+    with_ports(scenario)
 
 
 def test_an_abandoned_pipeline_ends_at_a_failed_get() -> None:
@@ -192,6 +221,69 @@ def test_a_set_that_expires_while_it_waits_succeeds(monkeypatch: pytest.MonkeyPa
         assert is_copied or (await node.read(b"a", level=STALE)).value is None
 
     with_ports(scenario)
+
+
+@pytest.mark.parametrize("line", ["me NX PXAT 20000", "me EXAT 20", "me GET EXAT 20", '{"a":"b"} EXAT 20'])
+def test_a_retry_with_an_absolute_expiry_gets_the_first_reply(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
+    monkeypatch.setattr("vaultdb.api.resp.commands.strings.wall_ms", clock := Mock())
+
+    async def scenario() -> None:
+        client, request = PatientClient(), f"VAULT.IDEMPOTENT id SET lock {line}".split()
+        for clock.return_value in (10_000, 11_000, 30_000):
+            assert await client.ask(request, ("TTL", "lock")) == [None if "GET" in line else b"OK", 10]
+        assert "different command" in (await client.ask((*request[:-1], 40_000)))[0]
+
+    asyncio.run(scenario())
+
+
+# Overdue keys.
+
+
+async def defer_expiry(node: LoopNode, key: bytes) -> Hold:
+    """Hold a key that expires within 100 ms, fail a commit, and let that time pass."""
+    hold, keys = Hold(node), [key, b"gone"]
+    await hold.acquire(keys, [], 5, is_long=False)
+    failing = commands.txn([hold.comparison, *[commands.compare_revision(one, 1) for one in keys]], [])
+    hold.update(await write(node, failing), [key])
+    node.backends.clock_ms += 100
+    return hold
+
+
+@pytest.mark.parametrize("version", [9, NEWEST.commands])
+def test_a_released_hold_defers_nothing(version: int) -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        client.node.backends.in_use = NEWEST._replace(commands=version)
+        await client.ask(("SET", "hits", 100, "PX", 100))
+        hold = await defer_expiry(client.node, b"hits")
+        assert await client.ask(("SET", "other", 1), ("GET", "hits")) == [b"OK", b"100"]
+        hold.release()
+        await until(lambda: not client.node.gate.holds)
+        assert await client.ask(("SET", "other", 1), ("GET", "hits")) == [b"OK", None]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_write_does_not_find_its_work_done_in_an_overdue_key(is_held: bool) -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        node = client.node
+        await client.ask(("SADD", "seen", 1), ("PEXPIRE", "seen", 100))
+        index = node.backends.applied_index
+        assert (await client.ask(("SADD", "seen", 1)), node.backends.applied_index) == ([0], index)
+        hold = await defer_expiry(node, b"seen")
+        if not is_held:
+            node.gate.close()
+        client.send(("SADD", "seen", 1))
+        if is_held:
+            await client.settle()
+            assert await PatientClient(node).ask(("EXISTS", "seen")) == [1]
+            hold.release()
+        assert await client.replies() == [1]
+        assert await client.ask(("TTL", "seen")) == [-1]
+
+    asyncio.run(scenario())
 
 
 # The token.
@@ -313,7 +405,7 @@ def test_a_large_commit_is_given_up_between_its_pieces() -> None:
 def test_an_illegal_transition_raises_and_changes_nothing() -> None:
     outcomes: list[Any] = []
     one = attempt.TxnAttempt(Mock(calls=[]), outcomes.append)
-    with pytest.raises(BrokenInvariant, match='from "reading" to "committing"'):
+    with pytest.raises(BrokenInvariant, match='"reading" cannot handle the event "its commit is ready"'):
         one.begin_commit()
     assert one.state == attempt.READING
     one.finish(attempt.TxnResult([]))

@@ -47,10 +47,25 @@ def expires_at(node: Node, time_ms: int) -> bool:
         pytest.param([c.lease_grant(5, 500), [c.PUT, [b"k", b""], 0, 5], held(READ, LOST)], 550, id="lease"),
     ],
 )
-def test_the_time_of_expiry(commands: list[c.Command], time_ms: int) -> None:
-    node = node_with_key()
+@pytest.mark.parametrize("version", [9, NEWEST.commands])
+def test_the_time_of_expiry(commands: list[c.Command], time_ms: int, version: int) -> None:
+    node = node_with_key(version)
     node.entry(*enumerate(commands), at=50)
     assert expires_at(node, time_ms)
+
+
+@pytest.mark.parametrize(
+    ("number", "hold_ms", "commits", "time_ms"),
+    [(1, 0, False, 100), (1, 900, True, 100), (1, 2_000, False, 2_050), (1, 9_000, False, 4_050), (2, 0, False, 1_000)],
+    ids=["released", "committed without the key", "renewed", "renewed for too long", "another hold"],
+)
+def test_a_deferral_ends_with_its_hold(number: int, hold_ms: int, commits: bool, time_ms: int) -> None:
+    node, hold = node_with_key(), c.Compare(b"k", c.HOLD, c.EQUAL, c.HoldOperand(0, number, hold_ms))
+    node.do(held(READ, LOST))
+    node.do(c.txn([hold, *[c.compare_revision(b"gone", 0)] * commits], []), at=50)
+    assert expires_at(node, time_ms)
+    assert not node.machine.next_due_ms
+    assert not any(row.startswith(rows.DEFERRALS) for row in node.store.bookkeeping)
 
 
 def test_repeated_deferrals_end_30_s_after_the_deadline() -> None:

@@ -114,6 +114,31 @@ def test_other_nodes_send_events_only_once_somebody_listens(run):
     run(scenario)
 
 
+@pytest.mark.parametrize("limit", [{"writes": 6}, {"written_bytes": 12}])
+@pytest.mark.parametrize("command", ["SET", "SADD"])
+def test_a_listener_does_not_use_up_the_limit_of_a_writer(run, monkeypatch, limit, command):
+    monkeypatch.setattr("vaultdb.api.auth.rate_limits.monotonic_ns", lambda: 0)
+
+    async def scenario(first):
+        async def log_in(name):
+            await first.node.create(name)
+            await first.node.limit(name, **limit)
+            await ask(client := PatientClient(first.node, first.connections), f"AUTH {first.node.secrets[name]}")
+            return client
+
+        async def admitted(key):
+            writer, script = await log_in(key), f"redis.call('{command}', KEYS[1], ARGV[1])"
+            return [await writer.ask(("EVAL", script, 1, key, number)) for number in range(8)].count([None])
+
+        await admitted("a")  # Storing the script is charged too.
+        alone, listener = await admitted("b"), await log_in("listener")
+        await listen(listener)
+        assert 0 < await admitted("c") == alone < 8
+        await ask(listener, "RESET")
+
+    run(scenario, ServedNode())
+
+
 def test_a_token_sends_events_only_for_its_keys(run):
     async def scenario(first):
         listener, root, writer = (PatientClient(first.node, first.connections) for _ in range(3))

@@ -28,6 +28,7 @@ from vaultdb.api.resp.txn.jobs import ScriptJob
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
+from vaultdb.kv.waiting.turns import hash_held_keys
 from vaultdb.versions import NEWEST
 
 run, jobs = test_execution.run, test_execution.jobs
@@ -95,6 +96,32 @@ def test_a_script_finishes_beside_a_feed_of_an_undeclared_key(run: Run, jobs: li
         await until(lambda: not client.node.gate.holds)
 
     run(scenario)
+
+
+@pytest.mark.sources
+def test_a_delayed_script_holds_a_key_that_it_may_only_write(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TxnAttempt, "_has_waited_long", lambda _: True)
+
+    async def scenario(first: Client) -> None:
+        node, writer = first.node, PatientClient(first.node, first.connections)
+        await node.create("feed", write=["price"])
+        await writer.ask(("AUTH", node.secrets["feed"]))
+
+        def announce(number: int, hold_ms: int) -> None:
+            node.gate.on_notice(0, [[[9, number, hold_ms, hash_held_keys([b"price"]), b"", []]], None])
+
+        announce(0, limits.HOLD_MS_MAX)
+        writer.send(("EVAL", "return redis.call('SET', 'price', 1)", 0))
+        for number in (1, 2):
+            await until(lambda: node.gate._waiting)
+            announce(number, limits.HOLD_MS_MAX)
+            announce(number - 1, 0)
+        assert await writer.replies() == [b"OK"]
+        assert (9, 2) in node.gate.holds
+
+    monkeypatch.setattr(limits, "HOLD_TTL_MS_MAX", limits.HOLD_MS_MAX)
+    monkeypatch.setattr("vaultdb.api.resp.txn.tickets._HOLD_TTL_MS", limits.HOLD_MS_MAX)
+    run(scenario, ServedNode())
 
 
 def test_a_hold_ends_when_its_transaction_fails() -> None:

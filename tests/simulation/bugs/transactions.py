@@ -8,7 +8,11 @@ from tests.simulation.bugs.planting import Patches, bug
 from tests.simulation.plan import TRANSACTION_SEEDS
 from vaultdb.api.auth.authorized_node import AuthorizedNode
 from vaultdb.api.resp.blocking import Waiter
+from vaultdb.api.resp.commands import strings
 from vaultdb.api.resp.dispatcher import CommandDispatcher
+from vaultdb.api.resp.replies import EncodedReply
+from vaultdb.api.resp.txn import coordinator
+from vaultdb.api.resp.txn.attempt import TxnAttempt, stored_reply
 from vaultdb.api.resp.txn.permits import Permit
 from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.kv.execution.expiry import Expirer
@@ -42,6 +46,29 @@ def a_waiting_read_keeps_its_token(patches: Patches) -> None:
 @transaction_bug(symptom="failed without a fault: TRYAGAIN", pinned=2)
 def held_keys_keep_expiring(patches: Patches) -> None:
     patches.setattr(Expirer, "defer", lambda *_: None)
+
+
+@transaction_bug(symptom="requests for ttl/.* are not linearizable", pinned=1)
+def a_write_uses_an_overdue_key(patches: Patches) -> None:
+    patches.setattr(Expirer, "expire_overdue", lambda *_: [])
+
+
+@transaction_bug(symptom="a script still waits beside slow scripts", pinned=4)
+def a_delayed_commit_is_discarded_again_and_again(patches: Patches) -> None:
+    patches.setattr(TxnAttempt, "_delayed_keys", property(lambda _: [], lambda *_: None), raising=False)
+
+
+@transaction_bug(symptom="already used for a different command", pinned=2)
+def the_identity_of_a_request_depends_on_the_clock(patches: Patches) -> None:
+    plan = strings._plan_set_with_options
+    patches.setattr(
+        strings, "_plan_set_with_options", lambda *words: (one := plan(*words)) and one._replace(replan=None)
+    )
+
+
+@transaction_bug(symptom="a pipeline has a hole", pinned=1)
+def a_wrapper_hides_a_refusal(patches: Patches) -> None:
+    patches.setattr(coordinator, "stored_reply", lambda result: (one := stored_reply(result)) and EncodedReply(one))
 
 
 @transaction_bug(symptom="a permit is left|has not ended", pinned=2)

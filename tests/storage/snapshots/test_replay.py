@@ -57,6 +57,14 @@ def test_a_revision_stops_inside_its_entry(tmp_path: Path, revision: int) -> Non
     assert (is_reached, reached, values) == (True, revision, STATES[revision])
 
 
+@pytest.mark.parametrize(("revision", "values"), [*enumerate([b"55--", b"-5--", b"15--", b"1---", b"11--"], 2)])
+def test_a_revision_stops_between_an_expiry_and_its_write(tmp_path: Path, revision: int, values: bytes) -> None:
+    keys = [*(b"%d" % number for number in range(limits.EXPIRIES_PER_ENTRY)), b"a", b"b"]
+    puts = entry(commands.put([(key, b"5") for key in keys], ttl_ms=1), stamp_ms=100)
+    log = [LOG[0], puts, entry(commands.increment(b"a", 1), commands.increment(b"b", 1), stamp_ms=200)]
+    assert replayed(tmp_path, Until(revision=revision), enumerate(log, 1))[1::2] == (revision, values)
+
+
 def test_a_lease_that_was_about_to_end_ends_with_the_next_entry(tmp_path: Path) -> None:
     replayed(tmp_path, Until(revision=6))
     assert replayed(tmp_path, Until())[3] == b"32--"

@@ -400,7 +400,7 @@ class CommandDispatcher:
         else:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
-                self._stop_if_abandoned(reply)
+                self._stop_if_abandoned(reply, status)
             if session.has_quit:
                 self.waiting.clear()
             if self._node is not None:
@@ -411,11 +411,11 @@ class CommandDispatcher:
                     break
         self._send(data)
 
-    def _stop_if_abandoned(self, reply: Reply) -> None:
+    def _stop_if_abandoned(self, reply: Reply, batch_status: int = 200) -> None:
         """Execute nothing more if the client has left, and this node has given up a request that Redis would have
         executed. Later requests may rely on it, as the deletion of a key relies on its copy.
         """
-        status = status_of(reply)
+        status = max(batch_status, status_of(reply))
         is_given_up = (
             status >= Busy.http_status
             or (status == Unauthorized.http_status and self._node is not None)

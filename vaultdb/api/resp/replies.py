@@ -47,6 +47,7 @@ class Refusal(NamedTuple):
     command: str
     """The name of the command, or "" if it is that of the request."""
     reason: str
+    """It is empty if `status` leaves the refusal out, because Redis does not have the command."""
     is_limit: bool = False
 
 

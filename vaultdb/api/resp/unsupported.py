@@ -61,7 +61,7 @@ class UnsupportedCommands:
         for position, (reply, request) in enumerate(zip(replies, requests, strict=False)):
             if type(reply) is RefusalReply:
                 replies[position] = EncodedReply(reply)
-                for refusal in reply.refusals:
+                for refusal in [one for one in reply.refusals if one.reason]:
                     self.add(refusal, load, request[0].upper().decode(errors="replace") if request else "")
 
     def add(self, refusal: Refusal, load: ConnectionLoad, default_name: str = "") -> None:

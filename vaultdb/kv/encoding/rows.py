@@ -10,6 +10,8 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "b" key                           deadline, lease (one of them is 0): identifies the key's index row
     0x02 "c" letter                        the number of "k", "l" or "s" rows. A "k" with a large answer counts more
     0x02 "cj"                              the number of large transactions that have been assembled
+    0x02 "e" instance number               the deadline of a hold that has deferred expiries (kv/execution/expiry.py)
+    0x02 "e" instance number key           empty: a key whose expiry it has deferred
     0x02 "h" key hash, address or prefix   the deadline and the value of its 0x03 "h" row
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
@@ -30,8 +32,9 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "v" upload number                 a piece of a large transaction (kv/execution/pieces.py)
     0x02 "w"                               the same for the next revision
     0x02 "x" instance number               a blocked pop, in msgpack: the fields of `Waiter` (kv/waiting/waiters.py)
-    0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
-                                           (data), "k", "l", "o", "r", "s" or "u", may be due at the deadline
+    0x03 letter deadline name              empty, the weight of a "k" if it is above 1, or the hold that has deferred a
+                                           "d". `name`, of the kind "d" (data), "e", "k", "l", "o", "r", "s" or "u", may
+                                           be due at the deadline
     0x03 "g" deadline address or prefix    garbage pages: empty, or the point at which their removal continues
     0x03 "h" deadline key hash, address    the same since version 8, with the hash of the key that had the pages
              or prefix
@@ -74,12 +77,14 @@ IDEMPOTENCY_KEYS = b"k"
 LEASES = b"l"
 SESSIONS = b"s"
 DATA = b"d"
+HOLDS = b"e"
 OWNERS = b"o"
 RESERVATIONS = b"r"
 GARBAGE = b"g"
 KEYED_GARBAGE = b"h"
 UPLOADS = b"u"
 ASSEMBLIES = b"j"
+DEFERRALS = b"\x02e"
 PAGES = b"\x02p"
 PAGES_END = b"\x02q"
 PIECES = b"\x02v"

@@ -140,10 +140,10 @@ class LeaseTable:
         self._deadlines.remove(rows.DATA, deadline_ms, key)
         self._state.set_row(rows.binding(key), None)
 
-    def move_deadline(self, key: bytes, old_ms: int, new_ms: int) -> None:
+    def move_deadline(self, key: bytes, old_ms: int, new_ms: int, holder: bytes = b"") -> None:
         """Change the time at which the index lists `key`. The deadline in its value stays."""
         self._deadlines.remove(rows.DATA, old_ms, key)
-        self._deadlines.add(rows.DATA, new_ms, key)
+        self._deadlines.add(rows.DATA, new_ms, key, holder)
         self._state.set_row(rows.binding(key), rows.pack_binding((new_ms, 0)))
 
     def find_bindings(self, keys: list[bytes], *, is_contiguous: bool) -> dict[bytes, Binding]:

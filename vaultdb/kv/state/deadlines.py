@@ -12,7 +12,7 @@ from vaultdb.kv.encoding import rows
 from vaultdb.kv.state.overlay import ReplicatedState
 
 _LIFETIMES = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
-_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.KEYED_GARBAGE, rows.UPLOADS)
+_KINDS = (*_LIFETIMES, rows.OWNERS, rows.RESERVATIONS, rows.GARBAGE, rows.KEYED_GARBAGE, rows.UPLOADS, rows.HOLDS)
 
 
 class DeadlineEntry(NamedTuple):

@@ -9,6 +9,7 @@ from vaultdb.kv.state.write_buffer import WriteBuffer
 from vaultdb.kv.store import (
     PLAIN_FIELDS,
     STRING_MARK,
+    TTL_EXPIRED,
     UNBOUND,
     VALUE_FIELD,
     AppliedPosition,
@@ -231,12 +232,13 @@ class ReplicatedState:
 
     def set_author(self, first_event: int, name: str) -> None:
         """Record `name`, the name of a client's token, as the author of the change events from position `first_event`
-        on.
+        on. An expiry has no author.
         """
         events = self.events
         for at in range(first_event, len(events)):
             revision, clock_ms, flat, *rest = events[at]
-            events[at] = (revision, clock_ms, flat, [rest[0], name] if rest and rest[0] else name, *rest[1:])
+            if TTL_EXPIRED not in rest:
+                events[at] = (revision, clock_ms, flat, [rest[0], name] if rest and rest[0] else name, *rest[1:])
 
     def row(self, key: bytes) -> bytes | None:
         unwritten = self._rows.changes

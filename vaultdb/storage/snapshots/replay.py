@@ -13,6 +13,7 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.encoding import rows
+from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.machine import AppliedPosition, Result, StateMachine, Store
 from vaultdb.runtime.checkpoint import load
 from vaultdb.storage.apply.applier import Applier
@@ -204,12 +205,18 @@ class _BoundedMachine(StateMachine):
             return super().apply(requests, continues_proposal=continues_proposal, is_origin=is_origin)
         results: list[Result] = []
         at = 0
-        while at < len(requests) and (count := self._until.revision - self.revision) > 0:
-            # A request makes at most one revision, so this many cannot pass the limit.
+        while at < len(requests) and (count := (self._until.revision - self.revision + 1) // 2) > 0:
+            # A request makes at most two revisions, so only the last of these can reach the limit.
             part = requests[at : at + count]
             results += super().apply(part, continues_proposal=continues_proposal, is_origin=is_origin)
             at, continues_proposal = at + count, True
         return results
+
+    def _expire_overdue(self, keys: list[bytes], holder: bytes) -> list[bytes]:
+        expired = super()._expire_overdue(keys, holder)
+        if self.revision == self._until.revision:
+            raise CommandFailed(TOO_MUCH_AT_ONCE)  # This failure is not stored as the result of the command.
+        return expired
 
 
 class ReplayLog(NamedTuple):

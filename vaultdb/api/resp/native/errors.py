@@ -8,8 +8,8 @@ from typing import Any
 
 from vaultdb.api.model.errors import error_fields
 from vaultdb.api.resp.command import NATIVE_GROUP, KeyCommand, NodeCommand, NodeHandler, RedisCommand
-from vaultdb.api.resp.replies import CommandError, EncodedReply, error, error_code, error_reply
-from vaultdb.errors import VaultError
+from vaultdb.api.resp.replies import CommandError, EncodedReply, Refusal, RefusalReply, error, error_code, error_reply
+from vaultdb.errors import TooLarge, VaultError
 
 _INTERNAL = {"code": "internal_error", "outcome": "unknown"}
 
@@ -35,7 +35,8 @@ def native_error_reply(exception: Exception, **details: str) -> EncodedReply:
     fields = error_fields(exception) | details
     if exception.retry_after_s is not None:
         fields["retry_after_s"] = exception.retry_after_s
-    return EncodedReply(error(f"{error_code(exception)} {exception}".replace("\t", " "))[:-2] + _json_suffix(fields))
+    reply = EncodedReply(error(f"{error_code(exception)} {exception}".replace("\t", " "))[:-2] + _json_suffix(fields))
+    return RefusalReply.of(reply, [Refusal("", "", is_limit=True)]) if isinstance(exception, TooLarge) else reply
 
 
 def _json_suffix(fields: Mapping[str, object]) -> bytes:

@@ -38,7 +38,9 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
                 return planner(rest, idempotency_key)._replace(idempotency_key=idempotency_key)
             inner_plan = inner.plan(rest) if inner.writes and inner.plan is not None else None
             if isinstance(inner_plan, WritePlan) and inner_plan.idempotency_key is None:
-                if inner_plan.identity is not None:
+                if inner_plan.replan is not None:  # Its command depends on the time of day.
+                    idempotency_key = idempotency_key._replace(request=pack([inner.name, inner.keys_of(rest), rest]))
+                elif inner_plan.identity is not None:
                     idempotency_key = idempotency_key._replace(request=pack(inner_plan.identity))
                 return inner_plan._replace(idempotency_key=idempotency_key)
             writes_keys = inner.writes and isinstance(inner, KeyCommand) and not inner.blocks

@@ -174,7 +174,8 @@ class NotifyingBuffer(TxnBuffer):
         with suppress(TooLarge):
             if records := [record_message(scope, keys, events) for scope, keys in by_scope.items()]:
                 operations = [*starmap(commands.op_put, records), *(command.then if command else ())]
-                return checked_commit(self.compares(), operations, self.read_bytes(), self._commands_version)
+                command = checked_commit(self.compares(), operations, self.read_bytes(), self._commands_version)
+                self.records = len(records)
         return command
 
 

@@ -15,7 +15,7 @@ from greenlet import getcurrent, greenlet
 from vaultdb import limits
 from vaultdb.api.model.node import PageReader
 from vaultdb.api.resp.replies import CommandError, LimitExceeded
-from vaultdb.api.resp.txn.attempt import TxnAttempt
+from vaultdb.api.resp.txn.attempt import Event, TxnAttempt
 from vaultdb.api.resp.txn.jobs import JobOutcome
 from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.api.resp.txn.permits import SHORT_BYTES, NeedsPermit, Permits, short_ms
@@ -31,8 +31,11 @@ _SMALL_NS, _SMALL_PAGES = 5 * NS_PER_MS, 8
 """The processor time after its first time slice, and the number of fetched pages, up to which an execution is small."""
 
 
-class CollectionChanged(Exception):
-    """A collection has changed since its root was read, so the attempt must start again."""
+class MustRestart(Exception):
+    """The attempt must start again because of `event`."""
+
+    def __init__(self, event: Event) -> None:
+        self.event = event
 
 
 class Execution:
@@ -73,16 +76,17 @@ class Execution:
                 self._permits.medium.release()
 
     async def fetch(self, addresses: Sequence[bytes], cached: list[bytes | None] | None = None) -> list[bytes]:
-        """Return the stored pages at some leading addresses. Raises CollectionChanged, NeedsPermit, CommandError or
+        """Return the stored pages at some leading addresses. Raises MustRestart, NeedsPermit, CommandError or
         Rejected.
         """
         pages = cached or self.reader.cached(addresses)
         missing = [at for at, page in enumerate(pages) if page is None]
         for at, page in zip(missing, await self.reader.fetch([addresses[at] for at in missing]), strict=False):
             if page is None:
-                is_in_view = self.reader.has_view and not self._attempt.is_mixed
-                is_damaged = is_in_view and not self._attempt.stop_prefetching()
-                raise self._damaged(addresses[at]) if is_damaged else CollectionChanged
+                if not self.reader.has_view or self._attempt.is_mixed:
+                    raise MustRestart(Event.COLLECTION_CHANGED)
+                may_be_unused = self._attempt.stop_prefetching()
+                raise MustRestart(Event.PREFETCH_FAILED) if may_be_unused else self._damaged(addresses[at])
             pages[at] = page
         return self._counted(cast("list[bytes]", pages[: pages.index(None)] if None in pages else pages))
 
@@ -95,7 +99,8 @@ class Execution:
 
     def _counted(self, pages: list[bytes]) -> list[bytes]:
         if (refusal := self._refusal()) is not None:
-            raise CollectionChanged if type(refusal) is LimitExceeded and self._attempt.stop_prefetching() else refusal
+            may_be_unused = type(refusal) is LimitExceeded and self._attempt.stop_prefetching()
+            raise MustRestart(Event.PREFETCH_FAILED) if may_be_unused else refusal
         self._fetched_bytes += sum(map(len, pages))
         return pages
 

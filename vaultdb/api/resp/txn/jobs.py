@@ -81,6 +81,8 @@ class JobDone(NamedTuple):
     """The undeclared keys that scripts have read."""
     refusals: Sequence[tuple[int, str, str]] = ()
     """The unsupported commands that the requests have called: the position of the request, the name and the reason."""
+    records: int = 0
+    """`TxnBuffer.records` of a job with scripts. They do not count towards the token's limit."""
 
 
 class JobRefused(NamedTuple):

@@ -313,9 +313,9 @@ class _RunnerSlot:
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            replies, command, collection_bytes, used_keys, refusals = fields
+            replies, command, collection_bytes, used_keys, refusals, records = fields
             command = command and (LargeTxn(*decode_txn(command)) if is_large else decode_txn(command))
-            outcome = JobDone([*map(EncodedReply, replies)], command, collection_bytes, tuple(used_keys))
+            outcome = JobDone([*map(EncodedReply, replies)], command, collection_bytes, tuple(used_keys), (), records)
             for position, name, reason in refusals:  # They travel with the reply, which reaches the right client once.
                 reply = outcome.replies[position]
                 earlier = reply.refusals if type(reply) is RefusalReply else ()
