@@ -126,7 +126,7 @@ def test_an_abandoned_pipeline_ends_at_a_refused_batch() -> None:
         await node.create("desk")
         await node.limit("desk", writes=0)
         client = await node.redis("desk", PatientClient)
-        client.send(("VAULT.BATCH", 1, "PUT", "a", 1), ("PING",))
+        client.send(("VAULT.BATCH", "PUT", "a", 1), ("PING",))
         client.protocol.eof_received()
         (reply,) = await client.replies()
         assert reply[1].startswith("-TRYAGAIN")

@@ -63,6 +63,7 @@ def record(folder: Path) -> None:
         *_garbage(),
         *_deferred_expiry(),
         *_unrecorded_keys(),
+        *_overdue_keys(),
     ):
         time_ms += pause_ms
         requests = pack([*enumerate(commands, 1)])
@@ -144,6 +145,28 @@ def _unrecorded_keys() -> Iterator[Entry]:
     yield 1, [[c.PUT, [limits.SUBSCRIBERS_PREFIX, b""], 10, 0], [c.PUT, [limits.LISTENERS_KEY, b"", b"k", b""], 10, 0]]
     ops = [[c.PUT, key, b""] for key in (limits.SCRIPTS_PREFIX, limits.ANSWER_KEY)]
     yield 10, [[c.TXN, [c.compare_revision(b"k", 0)], ops, []]]
+
+
+def _overdue_keys() -> Iterator[Entry]:
+    keys = [b"late/%d" % number for number in range(7)]
+
+    def hold(number: int, hold_ms: int, *rest: Any) -> list[Any]:
+        operand = c.HoldOperand(9, number, hold_ms, hash_held_keys([b"gone", *keys]))
+        return [c.TXN, [[b"gone", c.HOLD, c.EQUAL, operand], *rest], [c.op_increment(keys[number], 1)], []]
+
+    put = c.put([(key, b"5") for key in keys], ttl_ms=100)
+    failing = hold(0, 2_000, *[c.compare_revision(key, 1) for key in (b"gone", *keys)])
+    writes = [c.increment(keys[2], 1), c.delete([keys[3]]), c.delete_range(keys[4], keys[5])]
+    writes.append(c.txn([c.compare_range(keys[5], keys[6], 0, 1)], []))
+    yield 1, [put, failing]
+    yield 100, [*writes, *[hold(number, 2_000, c.compare_revision(b"gone", 0)) for number in (1, 0)]]
+    for hold_ms in (0, 3_000):
+        yield 1, [put, failing, hold(0, hold_ms)]
+        for pause_ms in (100, 1_900, 1_000):
+            yield pause_ms, []
+    yield 1, [put, c.put([(b"%x" % number, b"") for number in range(limits.EXPIRIES_PER_ENTRY)], ttl_ms=99)]
+    yield 100, writes
+    yield 1, []
 
 
 if __name__ == "__main__":

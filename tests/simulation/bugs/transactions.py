@@ -12,7 +12,7 @@ from vaultdb.api.resp.commands import strings
 from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.replies import EncodedReply
 from vaultdb.api.resp.txn import coordinator
-from vaultdb.api.resp.txn.attempt import TxnAttempt, stored_reply
+from vaultdb.api.resp.txn.attempt import Event, TxnAttempt, stored_reply
 from vaultdb.api.resp.txn.permits import Permit
 from vaultdb.api.resp.txn.tickets import Ticket
 from vaultdb.kv.execution.expiry import Expirer
@@ -30,7 +30,7 @@ def a_delayed_pop_is_not_withdrawn(patches: Patches) -> None:
     patches.setattr(Waiter, "_is_withdrawn", lambda _: False)
 
 
-@transaction_bug(symptom="proposed .* after its revocation", pinned=2)
+@transaction_bug(symptom="proposed .* after its revocation", pinned=4)
 def a_waiting_write_keeps_its_token(patches: Patches) -> None:
     def recheck_write(_node, _commands, _callback, recheck, proceed):
         return proceed() if recheck is None else recheck(proceed)
@@ -43,19 +43,25 @@ def a_waiting_read_keeps_its_token(patches: Patches) -> None:
     patches.setattr(AuthorizedNode, "_recheck_read", lambda _node, _keys, callback, *result: callback(*result))
 
 
-@transaction_bug(symptom="failed without a fault: TRYAGAIN", pinned=2)
+@transaction_bug(symptom="failed without a fault: TRYAGAIN", pinned=4)
 def held_keys_keep_expiring(patches: Patches) -> None:
     patches.setattr(Expirer, "defer", lambda *_: None)
 
 
-@transaction_bug(symptom="requests for ttl/.* are not linearizable", pinned=1)
+@transaction_bug(symptom="requests for ttl/.* are not linearizable", pinned=2)
 def a_write_uses_an_overdue_key(patches: Patches) -> None:
     patches.setattr(Expirer, "expire_overdue", lambda *_: [])
 
 
-@transaction_bug(symptom="a script still waits beside slow scripts", pinned=4)
+@transaction_bug(symptom="a script still waits beside slow scripts", pinned=8)
 def a_delayed_commit_is_discarded_again_and_again(patches: Patches) -> None:
-    patches.setattr(TxnAttempt, "_delayed_keys", property(lambda _: [], lambda *_: None), raising=False)
+    await_turn, begin_commit = TxnAttempt.await_turn, TxnAttempt.begin_commit
+
+    def forget_delay(attempt, event, _commit=None):
+        await_turn(attempt, Event.WITHDRAWN if event is Event.DELAYED else event)
+
+    patches.setattr(TxnAttempt, "await_turn", forget_delay)
+    patches.setattr(TxnAttempt, "begin_commit", lambda attempt, **_: begin_commit(attempt))
 
 
 @transaction_bug(symptom="already used for a different command", pinned=2)
