@@ -25,7 +25,8 @@ from typing import Any
 ROOT = Path(__file__).parent.parent
 COMPILED = (
     *("raft", "kv", "btree", "wire", "storage", "consensus"),
-    *(f"api/gateway/{name}" for name in ("reads", "writes", "stages", "ipc/batcher", "ipc/channel", "ipc/link")),
+    *(f"api/gateway/{name}" for name in ("reads", "writes", "pacing", "stages")),
+    *(f"api/gateway/ipc/{name}" for name in ("batcher", "channel", "link")),
     *(f"runtime/{name}" for name in ("histograms", "loop_timer")),
     *(f"api/model/{name}" for name in ("callbacks", "operations")),
     *(f"api/http/{name}" for name in ("fast_path", "handler", "protocol/head", "protocol/responses")),

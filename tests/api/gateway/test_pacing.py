@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.api.links import ScriptedNode, turn
-from vaultdb.api.gateway.ipc import batcher
+from vaultdb.api.gateway import pacing
 from vaultdb.errors import Unknown
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.wire import ipc
@@ -13,7 +13,7 @@ from vaultdb.wire import ipc
 
 @pytest.fixture(autouse=True)
 def _endless_pace(monkeypatch):
-    monkeypatch.setattr(batcher, "PACE_NS", 3_600 * NS_PER_S)
+    monkeypatch.setattr(pacing, "PACE_NS", 3_600 * NS_PER_S)
 
 
 class BusyNode(ScriptedNode):
@@ -90,7 +90,7 @@ def test_other_writes_do_not_wait(is_contended, in_flight, writes, options):
 
 
 def test_the_wait_ends_without_a_reply_although_writes_keep_arriving(monkeypatch):
-    monkeypatch.setattr(batcher, "PACE_NS", 0)
+    monkeypatch.setattr(pacing, "PACE_NS", 0)
 
     async def scenario():
         node = BusyNode()

@@ -17,6 +17,7 @@ from tests.api.http.test_connection import GET, PUT, STALE, Keys
 from tests.api.links import ScriptedNode, scripted, turn
 from vaultdb.api.gateway import reads, stages, writes
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http import fast_path
 from vaultdb.api.http import handler as http_handler
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.fast_path import FastPathHandler
@@ -124,7 +125,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (http_handler, stages, reads, writes):
+    for module in (http_handler, fast_path, stages, reads, writes):
         monkeypatch.setattr(module, "monotonic_ns", clock)
     return clock
 

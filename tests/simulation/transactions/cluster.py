@@ -23,8 +23,8 @@ from tests.simulation.world import World
 from vaultdb import limits
 from vaultdb.api.auth import token_table
 from vaultdb.api.auth.rights import ALL_RIGHTS
-from vaultdb.api.gateway import pieces, writes
-from vaultdb.api.gateway.ipc.batcher import PACE_NS
+from vaultdb.api.gateway import pacing, pieces
+from vaultdb.api.gateway.pacing import PACE_NS
 from vaultdb.api.resp.txn import pages
 from vaultdb.api.resp.txn.permits import PERMITS_MAX
 from vaultdb.kv import commands
@@ -63,7 +63,7 @@ class TransactionCluster:
             patches.setattr(limits, "COMMAND_OPERATIONS_MAX", OPERATIONS_MAX)
             patches.setattr(limits, "EXPIRIES_PER_ENTRY", 3)
             patches.setattr(limits, "EXPIRIES_PER_SMALL_ENTRY", 1)
-            patches.setattr(writes, "_PACED_WRITERS_MIN", 1)
+            patches.setattr(pacing, "_WRITERS_MIN", 1)
             patches.setattr(pieces, "PIECE_BYTES", limits.KIB)
             patches.setattr(pages, "CACHE", pages.PageCache())
             patches.setattr(limits, "PAGE_CACHE_BYTES_MAX", 0)  # The nodes would otherwise share their pages.

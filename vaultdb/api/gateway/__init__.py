@@ -3,6 +3,7 @@
 gateway.py                              the entry point: admission control, and the routing of replies
 writes.py, reads.py                     batch the writes and reads of keys
 pending_writes.py, pending_reads.py     the records of writes and reads in flight
+pacing.py                               lets small runs of writes grow while CPU time is short
 gate.py                                 delays the writes to keys that a transaction holds
 pieces.py                               replicates a large transaction in several commands
 pages.py                                reads the pages of collections

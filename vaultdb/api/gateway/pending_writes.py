@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from itertools import repeat
 
 from msgspec import Struct
 
@@ -15,7 +15,7 @@ from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
 
-_QUEUED = WriteResult(0, 0, queued=True)
+_queued: Callable[[], WriteOutcome] = repeat(WriteResult(0, 0, queued=True)).__next__
 
 
 class ProposeMessage(Struct, eq=False):
@@ -25,12 +25,10 @@ class ProposeMessage(Struct, eq=False):
     queued: bool
     payload: bytes
     requests: list[int]
-    open_requests: int
     complete: Callable[[list[int], Callable[[], WriteOutcome]], None]
     """A function that takes a list of request numbers and completes each of those requests that is still in flight. Its
     second argument is a function, which is called once per request to create the result or error.
     """
-    started_ns: int
     number: int = 0
     sent_ns: int = 0
     resend_after_ns: int | None = None
@@ -40,14 +38,14 @@ class ProposeMessage(Struct, eq=False):
         return ipc.Propose(instance_id, number, self.deadline_ns, self.queued, self.payload)
 
     def is_awaited(self) -> bool:
-        return self.open_requests > 0
+        return True  # It is removed from the channel when its run completes.
 
     def on_reply(self, reply: ipc.Queued) -> None:
         """Handle the leader's reply to `ack=queued` writes. If `accepted` is false, the leader's queue was full, and
         the writes complete after the commit, like ordinary ones.
         """
         if reply.accepted:
-            self.complete(self.requests, lambda: _QUEUED)
+            self.complete(self.requests, _queued)
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
         self.complete(self.requests, error)
@@ -64,20 +62,33 @@ class ProposeMessage(Struct, eq=False):
 class PendingWrite(Struct, eq=False):
     """The commands of one call of `propose`. If they fit into one message, they are all committed or none is."""
 
-    first: int
-    """The request number of the first command. The remaining commands are numbered consecutively after it."""
-    requests: list[bytes]
-    """The encoded commands. The list is emptied once they have been put into a proposal."""
-    size_bytes: int
+    commands: Sequence[Command]
     callback: OnOutcomes
-    outcomes: list[Any]
-    remaining: int
-    """The number of commands that have not completed yet."""
-    stages: StageTimer | None
+    idempotency_keys: IdempotencyKeys
     by: str
     """The name of the client's token, or "" if this node requires none."""
-    commands: Sequence[Command]
-    idempotency_keys: IdempotencyKeys
     recheck: Recheck | None
+    stages: StageTimer | None
+    start: int = 0
+    end: int = 0
+    """The positions of its commands in its run."""
+
+
+class WriteRun(Struct, eq=False):
+    """Writes that are sent, tracked and answered together. Each still has its own commands and outcomes."""
+
+    writes: list[PendingWrite] = []
+    requests: list[int] = []
+    """The request number of each command."""
+    items: list[bytes] = []
+    """The encoded items of the proposal, until it is sent."""
+    author: str = ""
+    """The author that `items` names last."""
+    size_bytes: int = 0
+    messages: list[ProposeMessage] = []
+    """There is only one, unless the run is a single write that exceeds the size of a message."""
+    outcomes: dict[int, WriteOutcome] = {}
+    sent_ns: int = 0
+    first_sent_ns: int = 0
+    """This is before `sent_ns` if the writes are being repeated."""
     repeats: int = 0
-    repeat_until_ns: int = 0

@@ -20,11 +20,11 @@ class StageTimer:
 
     __slots__ = ("_since_ns", "_stage", "spent_ns", "started_ns")
 
-    def __init__(self) -> None:
+    def __init__(self, started_ns: int = 0) -> None:
         self.spent_ns = [0, 0, 0]
         """The time spent in API, CONSENSUS and STORAGE, not counting the current stage."""
         self._stage = API
-        self.started_ns = self._since_ns = monotonic_ns()
+        self.started_ns = self._since_ns = started_ns or monotonic_ns()
 
     def restart(self) -> None:
         """Do not count the time that has passed in the current stage."""
@@ -40,6 +40,10 @@ class StageTimer:
 
 CURRENT_TIMER: ContextVar[StageTimer | None] = ContextVar("stages", default=None)
 """The timer of the current client request, or None if there is none or slow requests are not logged."""
+RUN_STAGES: ContextVar[tuple[tuple[int, int], ...]] = ContextVar("run_stages", default=())
+"""While a run of writes is being answered, its stages and the times at which they began. Puts need no timers of their
+own, because the timer of a slow one can be made from these.
+"""
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from pydantic_core import PydanticSerializationError
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.gateway.stages import RUN_STAGES, StageTimer
 from vaultdb.api.http import access
 from vaultdb.api.http.blueprints import keys
 from vaultdb.api.http.handler import HttpHandler
@@ -36,7 +37,10 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Rejected, VaultError
+from vaultdb.kv.commands import KIND_FIELD, PUT, Command
+from vaultdb.kv.encoding.pages import MARKER
 from vaultdb.kv.store import PLAIN_FIELDS
+from vaultdb.runtime.clock import monotonic_ns
 
 
 class _Route(NamedTuple):
@@ -113,6 +117,11 @@ class FastPathHandler(HttpHandler):
                 return self._leave_to_flask(request)
             if principal is not None:
                 access.log_in(request, request.path, principal)
+            if head.is_plain_put and request.is_complete and not request.body.startswith(MARKER):
+                # The key and the size of the value were checked with the head.
+                request.route, request.data = head.route.path, b""
+                self._put(request, node, (PUT, [request.key, request.body]), head.queued)
+                return None
             answer = self._execute(request, head, node)
         except Exception as error:  # noqa: BLE001  a bug in one request must not end the others
             answer = error_response(error, request.path, request.id)
@@ -141,6 +150,8 @@ class FastPathHandler(HttpHandler):
         if query.is_historical if route is _GET else method != "POST" and len(parsed_headers.alternatives) > 1:
             return None
         head = request.parsed = ParsedHead(method, request.query, headers, route, query, parsed_headers, level)
+        if method == "PUT" and not (query.ttl_ms or query.lease or parsed_headers.alternatives[0]):
+            head.is_plain_put, head.queued = parsed_headers.idempotency_key is None, query.ack == "queued"
         if request.data and _UNIQUE_HEADERS.isdisjoint(headers):
             head.body_bytes = len(request.body)
             head.template = reads.read_template(level, parsed_headers) if route is _GET else b""
@@ -183,10 +194,33 @@ class FastPathHandler(HttpHandler):
             self.start_task(request, batches.execute(node, body, idempotency_key))
             return
         command, queued, respond = route.write(request.key, head, body)
+        if command[KIND_FIELD] == PUT and idempotency_key is None and request.stages is None:
+            self._put(request, node, command, queued)
+            return
         request.connection.load.write_requests += 1
         self._start_timer(request)
         idempotency_keys = None if idempotency_key is None else (idempotency_key,)
         node.propose((command,), partial(self._on_write_done, request, respond), idempotency_keys, queued=queued)
+
+    def _put(self, request: HttpRequest, node: Node, command: Command, queued: bool) -> None:
+        request.connection.load.write_requests += 1
+        node.propose((command,), partial(self._on_put_done, request, command, queued, monotonic_ns()), queued=queued)
+
+    def _on_put_done(
+        self, request: HttpRequest, command: Command, queued: bool, started_ns: int, outcomes: list[WriteOutcome]
+    ) -> None:
+        """Answer a put. Unless it has failed, was slow or must be throttled, this skips the steps of `reply`."""
+        outcome, load = outcomes[0], request.connection.load
+        if monotonic_ns() - started_ns >= self._slow_log.threshold_ns:
+            request.stages = stages = StageTimer(started_ns)
+            for stage, began_ns in RUN_STAGES.get():
+                stages.enter(stage, began_ns)
+        elif type(outcome) is WriteResult and not load.must_throttle:
+            load.requests += 1
+            self._outcomes.done += 1
+            request.connection.reply(request, responses.written(False, queued, command, outcome))
+            return
+        self._on_write_done(request, partial(responses.written, False, queued, command), outcomes)
 
     def _on_read_done(
         self, request: HttpRequest, head: ParsedHead, node: Node, values: ReadValues | None, error: Exception | None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 BATCH_CALLS_MAX = 64
@@ -14,8 +14,6 @@ GATHER_NS = 2 * NS_PER_MS
 """The longest time that a batch waits for more requests. Without this limit, a slow event loop that adds one request in
 each iteration would delay the batch for a long time.
 """
-PACE_NS = 25 * NS_PER_MS
-"""The longest time that a small batch of writes waits for more while CPU time is short."""
 
 
 class TickBatcher:
@@ -29,21 +27,6 @@ class TickBatcher:
         `_calls` had in the previous iteration of the event loop.
         """
         self._until_ns = 0
-        self._is_due = False
-        """Whether work whose wait has ended is about to be flushed, so that no new wait may begin."""
-        self.pacing: asyncio.TimerHandle | None = None
-        """The timer that `pace` has started, or None. Until it ends, `flush` should leave the paced work waiting."""
-
-    def pace(self, may_wait: bool) -> None:
-        """Schedule a flush within PACE_NS if the work `may_wait`. Otherwise end any such wait, and flush shortly."""
-        if self._is_due or not may_wait:
-            if self.pacing is not None:
-                self.pacing.cancel()
-                self.pacing = None
-            self._is_due = True
-            self.schedule()
-        elif self.pacing is None:
-            self.pacing = self._loop.call_later(PACE_NS / NS_PER_S, self.pace, False)
 
     def schedule(self) -> None:
         self._calls += 1
@@ -61,6 +44,5 @@ class TickBatcher:
             self._loop.call_soon(self._flush_or_wait)
         else:
             self._calls = self._calls_before = 0
-            self._is_due = False
             LOOP_TIMER.enter("requests to consensus or storage")
             self._flush()

@@ -137,7 +137,8 @@ class IpcChannel:
             elif message.resend_after_ns is not None and now_ns - message.sent_ns >= message.resend_after_ns:
                 unanswered.append(number)
         for number in expired:
-            self._in_flight.pop(number).expire(sent=True)
+            if (taken := self.take(number)) is not None:  # A run that completes removes all its messages.
+                taken.expire(sent=True)
         if any(now_ns >= message.deadline_ns for message in self._unsent):
             unsent, self._unsent = self._unsent, deque(queued for queued in self._unsent if now_ns < queued.deadline_ns)
             for message in unsent:

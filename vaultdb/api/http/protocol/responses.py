@@ -51,7 +51,7 @@ def written(is_delete: bool, queued: bool, command: Command, result: WriteResult
     PreconditionFailed.
     """
     if result.queued:
-        return _QUEUED
+        return QUEUED
     if type(command) is commands.Txn:
         (operation,) = command.then
         result = conditional_result(result, operation[commands.OP_KEY_FIELD])
@@ -165,4 +165,4 @@ def with_body(status: int, headers: HeaderList, body: bytes) -> HttpResponse:
     return HttpResponse(status, [*headers, API_HEADER, (b"content-length", b"%d" % len(body))], body)
 
 
-_QUEUED = with_body(202, [JSON_CONTENT, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')
+QUEUED = with_body(202, [JSON_CONTENT, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')

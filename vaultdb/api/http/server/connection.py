@@ -61,6 +61,8 @@ class HttpConnection(asyncio.Protocol):
         self._parser: Any = httptools.HttpRequestParser(self)
         self._requests: deque[HttpRequest] = deque()
         """The unanswered requests, in order. The last one may still be arriving."""
+        self._lone_request: HttpRequest | None = None
+        """The request in flight, if it came from the request cache and nothing has arrived since."""
         self._unparsed = b""
         """The received bytes that wait for a time slice, or for room in `_requests`."""
         self._is_deferred = False
@@ -119,7 +121,7 @@ class HttpConnection(asyncio.Protocol):
         for request in self._requests:
             request.cancel()
         self._requests.clear()
-        self._parser = None  # it refers back to this connection
+        self._parser = self._lone_request = None  # they refer back to this connection
         self.load.close()
         self._shared.remove(self)
 
@@ -143,6 +145,7 @@ class HttpConnection(asyncio.Protocol):
             key, head, body = cached  # a call with `*cached` would be slower
             self._dispatch_cached(key, head, body)
             return
+        self._lone_request = None
         self._parse_batch(data)
         is_single = is_idle and len(self._requests) == 1 and not (self._in_message or self._is_closing)
         if is_single and self._requests[0].keep_alive:
@@ -239,6 +242,17 @@ class HttpConnection(asyncio.Protocol):
         self._update_flow_control()
 
     def reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
+        if request is self._lone_request:
+            self._lone_request, shared = None, self._shared
+            is_usual = type(answer) is bytes or answer is responses.QUEUED
+            is_ending = self._is_closing or shared.is_stopping or self.transport.is_closing()
+            if is_usual and request.keep_alive and not (is_ending or self._writable):  # It just becomes idle again.
+                data = shared.usual_preamble + answer if type(answer) is bytes else shared.queued_response
+                self._requests.clear()
+                self.deadline_ns = shared.idle_until_ns
+                self.load.sent_bytes += len(data)
+                self.transport.write(data)
+                return
         if self._requests and self._requests[0] is request:
             self._write_response(request, answer)
             self._dispatch()
@@ -392,6 +406,7 @@ class HttpConnection(asyncio.Protocol):
         request.is_complete = request.is_dispatched = True
         answer = answer or shared.handle(request)
         self._requests.append(request)
+        self._lone_request = request
         self.deadline_ns = _NEVER
         if answer is not None:
             self.reply(request, answer)
@@ -474,6 +489,7 @@ class HttpConnection(asyncio.Protocol):
     def _finish_request(self, *, is_last: bool) -> None:
         """Remove the request that was just answered, and close the connection if it was the last."""
         self._requests.popleft()
+        self._lone_request = None
         if is_last or (self._is_closing and not self._requests):
             self._is_closing = True
             self._drop_partial()

@@ -43,6 +43,10 @@ class ParsedHead:
     body_bytes: int = 0
     template: bytes = b""
     """The template for the response to a read, or empty if the response must be built the normal way."""
+    is_plain_put: bool = False
+    """Whether this is a PUT without a condition, an expiry or an idempotency key."""
+    queued: bool = False
+    """For such a PUT, whether it has `ack=queued`."""
 
 
 class RequestCache:

@@ -59,6 +59,8 @@ class HttpServerState(ConnectionSet[C]):
         self._preambles_until_ns = 0
         self.usual_preamble = b""
         """The preamble of a response with status 200 on a connection that stays open."""
+        self.queued_response = b""
+        """The whole response to an asynchronous write on such a connection."""
         self.sweep(monotonic_ns())
 
     def preamble(self, status: int, *, is_last: bool, request_id: bytes = b"") -> bytes:
@@ -88,6 +90,8 @@ class HttpServerState(ConnectionSet[C]):
             self._preambles_until_ns = now_ns + NS_PER_S
             self._preambles.clear()
             self.usual_preamble = self.preamble(200, is_last=False)
+            status, headers, body = responses.QUEUED
+            self.queued_response = self.head(status, headers, is_last=False) + body
         super().sweep(now_ns)
 
 
