@@ -122,16 +122,15 @@ def test_an_abandoned_pipeline_ends_at_a_limit_inside_a_wrapper(words: Any, is_r
 
 
 def test_an_abandoned_pipeline_ends_at_a_refused_batch() -> None:
-    async def scenario(node: ServedNode) -> None:
-        await node.create("desk")
-        await node.limit("desk", writes=0)
-        client = await node.redis("desk", PatientClient)
+    async def scenario() -> None:
+        client = PatientClient()
+        client.node.refusal = Unavailable("no leader")
         client.send(("VAULT.BATCH", "PUT", "a", 1), ("PING",))
         client.protocol.eof_received()
-        (reply,) = await client.replies()
-        assert reply[1].startswith("-TRYAGAIN")
+        ((_, refusal),) = await client.replies()
+        assert refusal.startswith("-CLUSTERDOWN")
 
-    with_ports(scenario)
+    asyncio.run(scenario())
 
 
 def test_an_abandoned_pipeline_ends_at_a_failed_get() -> None:
