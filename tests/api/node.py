@@ -142,6 +142,13 @@ class LoopNode(Gateway):
         for action in held:
             self._complete(action)
 
+    def resume_together(self) -> None:
+        """End the pause, and let the writes that were held back form runs."""
+        held, self._held, self.is_paused = self._held, [], False
+        for action in held:
+            action()
+        self._complete(lambda: None)
+
     async def ask_consensus(self, operation: str, argument: Any = None) -> Fields:
         if self._fault is not None:
             raise self._fault

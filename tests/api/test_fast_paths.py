@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
+from itertools import product
 from typing import Any
 
 import flask
@@ -65,3 +67,24 @@ def test_cached_gets_are_answered_without_the_parser_or_storage(monkeypatch: pyt
         assert calls["feed"] > fed
 
     with_ports(scenario, has_tokens=False)
+
+
+def test_plain_sets_in_a_pipeline_act_like_other_commands() -> None:
+    """The spelling `Set` takes the general path."""
+    seen: list[object] = []
+
+    async def scenario(name: str, ports: ServedNode) -> None:
+        await ports.create("desk", read=["a"], write=["a"])
+        first, last = (name, "a", "1"), (name, "a/last", "2")
+        others = [[], [("GET", "a/last")], [(name, "b", "3")], [(name, "", "4")], [(name, "a", '{"x":"5"}')]]
+        others += [[("SELECT", "3")], [("MULTI",), first, ("EXEC",)], [first] * 600]
+        replies: list[Any] = []
+        for token, between in product(("desk", "root"), others):
+            client = await ports.redis(token)
+            replies += await client.ask(first, *between, last)
+            replies += await client.ask(("TYPE", "a"), ("DEL", "a", "a/last"))
+        seen.append(([*map(str, replies)], ports.backends.revision))
+
+    for name in ("SET", "Set"):
+        with_ports(partial(scenario, name), has_tokens=True)
+    assert seen[0] == seen[1]

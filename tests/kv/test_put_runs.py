@@ -72,6 +72,10 @@ def test_a_put_in_a_run_is_validated_like_a_single_put(path: tuple[int, ...]) ->
                 check_together([request[:2] if type(request) is list else request for request in requests])
 
 
+def test_authors_and_groups_keep_their_places_between_plain_puts() -> None:
+    check_together(["desk", [1, PUT], True, [2, PUT], [3, PUT], False, True, [4, PUT], False, "", [5, PUT]])
+
+
 def check_together(requests: list[Any]) -> None:
     assert repr(one_by_one(requests)) == repr(requests), "True and 1.0 are not 1"
     together, alone = Node(), Node()

@@ -139,6 +139,15 @@ async def test_writes_that_belong_together_are_not_split(node: ScriptedNode) -> 
 
 
 @scripted
+async def test_only_the_unanswered_part_of_a_split_write_times_out(node: ScriptedNode) -> None:
+    together = write_all(node.gateway, [commands.put([(b"k", bytes(limits.VALUE_BYTES_MAX))])] * 5)
+    await turn()
+    node.storage.send(ipc.Results, [[5, ipc.DONE, 1, 1]])
+    node.later(60_000)
+    assert [isinstance(outcome, Unknown) for outcome in await together] == [True] * 4 + [False]
+
+
+@scripted
 async def test_writes_too_large_for_one_message_are_split(node: ScriptedNode) -> None:
     """Promise: a batch of any size is executed in order, and its outcomes are returned together."""
     value = b"x" * limits.VALUE_BYTES_MAX

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from tests.api.conversation import encode_request
+from tests.api.conversation import encode_request, turns, until
 from tests.api.node import close_nodes
 from tests.api.served_node import ROOT, ServedNode
 from vaultdb import limits
@@ -20,6 +20,7 @@ from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.model.token_requests import LimitsSpec, TokenSpec
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.kv import commands
+from vaultdb.kv.waiting.turns import CLIENT_INSTANCE, hash_held_keys
 from vaultdb.net import tokens
 
 WRITE_QUERIES = ["ttl_ms=5000", "lease=7", "lease=8", "ack=queued"]
@@ -180,6 +181,56 @@ def test_both_ways_treat_each_header_alike(route: str) -> None:
         for key in ("a", "a/leased")
     ]
     check_both_ways([[Step((request,), "normal") for request in requests]], has_tokens=True)
+
+
+async def observe_run(kind: type[HttpHandler]) -> list[object]:
+    node = ServedNode(default_app(), kind)
+    await node.create("desk", read=["a"], write=["a"])
+    await node.create("limited")
+    await node.limit("limited", writes=0)
+    puts: list[tuple[str, str, dict[str, str], bytes, int]] = [
+        ("PUT /key/a/held", "desk", {}, b"1", 200),
+        ("PUT /key/a/1", "desk", {}, b"2", 200),
+        ("PUT /key/b", "desk", {}, b"3", 403),
+        ("PUT /key/a/2", "limited", {}, b"4", 429),
+        ("PUT /key/a/1", "root", {}, b"5", 200),
+        ("PUT /key/a/3?ack=queued", "root", {}, b"6", 202),
+        ("PUT /key/a/4?lease=8", "root", {}, b"7", 404),
+        ("PUT /key/a/5", "root", {"Idempotency-Key": "once"}, b"8", 200),
+        ("PUT /key/a/6", "root", {}, limits.COLLECTION_MARKER, 400),
+        ("POST /key", "desk", {}, b'{"a/7": "9"}', 200),
+    ]
+    clients, seen = [node.http(token) for _, token, *_ in puts], list[object]()
+    for hold in (1, 2, 3):  # Later rounds use the request cache.
+        for secret in node.secrets.values():
+            await node.enter(secret)
+        node.gate.on_notice(0, [[(CLIENT_INSTANCE, hold, 1_000_000, hash_held_keys([b"a/held"]), b"", [])], None])
+        entries, node.is_paused = node.backends.applied_index, True
+        for http, (line, _, headers, body, _) in zip(clients, puts, strict=True):
+            http.send(encode_request(line, {**(http.headers or {}), **headers}, body))
+        clients[0].send(encode_request("PUT /key/a/next", clients[0].headers, b"0"))
+        await turns()
+        node.resume_together()
+        await until(lambda: all(http.client.replies.qsize() for http in clients[1:]))
+        await turns()
+        assert clients[0].client.replies.empty()
+        assert node.backends.applied_index - entries == 2, "a run for each value of `ack`"
+        node.gate.on_notice(0, [[(CLIENT_INSTANCE, hold, 0, b"", b"", [])], None])
+        await until(lambda: clients[0].client.replies.qsize() == 2)
+        replies = [http.client.replies.get_nowait() for http in (*clients, clients[0])]
+        assert [reply.status for reply in replies] == [*(put[-1] for put in puts), 200]
+        revisions = [replies[at].json["revision"] for at in (1, 4, 9, 0, -1)]
+        assert revisions == sorted({*revisions})
+        seen += [(reply.stable_headers, reply.body) for reply in replies]
+    data = {key: value for key, value in node.backends.data.items() if key != limits.TOKENS_KEY}
+    return [*seen, data, node.authors, node.counters.http]
+
+
+def test_each_put_of_a_run_has_its_own_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A held put delays only the next request of its connection, and a refused put affects no other."""
+    for name, value in (("THROTTLE_MS", 0), ("HOLD_MS_MAX", 1_000_000), ("HOLD_TTL_MS_MAX", 1_000_000)):
+        monkeypatch.setattr(limits, name, value)
+    assert asyncio.run(observe_run(FastPathHandler)) == asyncio.run(observe_run(HttpHandler))
 
 
 @pytest.mark.parametrize("has_tokens", [False, True])

@@ -7,6 +7,7 @@ from functools import partial
 from tests.simulation.bugs.planting import Patches, bug
 from tests.simulation.plan import TRANSACTION_SEEDS
 from vaultdb.api.auth.authorized_node import AuthorizedNode
+from vaultdb.api.gateway.writes import WriteBatcher
 from vaultdb.api.resp.blocking import Waiter
 from vaultdb.api.resp.commands import strings
 from vaultdb.api.resp.dispatcher import CommandDispatcher
@@ -23,6 +24,19 @@ transaction_bug = partial(bug, seeds=200, first=TRANSACTION_SEEDS)
 @transaction_bug(symptom="a pipeline has a hole", pinned=3)
 def a_pipeline_continues_after_a_cancelled_command(patches: Patches) -> None:
     patches.setattr(CommandDispatcher, "_stop_if_abandoned", lambda *_: None)
+
+
+@transaction_bug(symptom="not linearizable|took effect twice", pinned=2)
+def the_writes_of_a_run_get_the_results_of_the_first(patches: Patches) -> None:
+    complete = WriteBatcher._complete
+
+    def complete_alike(batcher, run, storage_started_ns):
+        singles = [write for write in run.writes if len(write.commands) == 1]
+        for write in singles:
+            write.start, write.end = singles[0].start, singles[0].end
+        complete(batcher, run, storage_started_ns)
+
+    patches.setattr(WriteBatcher, "_complete", complete_alike)
 
 
 @transaction_bug(symptom="after its client had left", pinned=4)

@@ -67,6 +67,7 @@ _SUBSCRIBED = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are 
 _BEFORE_LOGIN = frozenset(("auth", "hello", "quit", "reset"))
 _NO_LOGIN = "NOAUTH Authentication required."
 _GET = (b"GET", b"get")
+_SET = (b"SET", b"set")
 _NO_REQUEST: RespRequest = []
 _GET_REQUEST: RespRequest = [b"GET", b"key"]
 _WRAPPER_WORDS = {"vault.once": 4, "vault.idempotent": 2}
@@ -180,7 +181,16 @@ class CommandDispatcher:
                 self.is_in_flight = True
                 loop_slices.defer(PIPELINE_JOB, partial(self._continue_batch, batch, count - taken, is_unrestricted))
                 return
-            if not self._dispatch_request(waiting[0], batch, is_unrestricted):
+            request = waiting[0]
+            is_added = (
+                request[0] in _SET
+                and len(request) == 3
+                and is_unrestricted
+                and session.queue is None
+                and not session.key_database
+                and batch.add_plain_set(COMMANDS[b"SET"], request[1], request[2])
+            )
+            if not (is_added or self._dispatch_request(request, batch, is_unrestricted)):
                 break
             dequeue()
         if session.has_quit:

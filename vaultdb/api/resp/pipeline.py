@@ -22,8 +22,9 @@ from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand
+from vaultdb.api.resp.commands.strings import plan_plain_set
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan, WritePlan
-from vaultdb.api.resp.replies import CommandError, RefusalReply, Reply, error_reply, reply_bytes
+from vaultdb.api.resp.replies import OK, CommandError, RefusalReply, Reply, error_reply, reply_bytes
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Forbidden, Unavailable, Unknown, VaultError
 from vaultdb.kv import commands
@@ -46,6 +47,7 @@ _KNOWN_REPLY_BYTES_MAX = limits.MIB
 """A batch ends once its immediate replies exceed this size, so that the client must read them first."""
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
 _WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
+_SET_BYTES = message_bytes((commands.PUT, [b"", b""]))
 
 assert 2 * READS_BETWEEN_MAX * limits.VALUE_BYTES_MAX < limits.ENTRY_READ_BYTES_MAX
 assert limits.COMMAND_BYTES_MAX < _WRITE_BYTES_MAX
@@ -73,6 +75,7 @@ class PipelineBatch:
         self._remaining_bytes = _WRITE_BYTES_MAX
         self._reply_bytes = 0
         self._has_idempotency_keys = False
+        self._plain_sets = 0
 
     def add_reply(self, reply: Reply) -> None:
         """Add a command whose reply is already known."""
@@ -103,6 +106,17 @@ class PipelineBatch:
         self.add_reply(None)
         return True
 
+    def add_plain_set(self, command: RedisCommand, key: bytes, value: bytes) -> bool:
+        """Add a SET without options, with less work than `add_plan`. Return False if it needs the general path."""
+        remaining_bytes = self._remaining_bytes - len(key) - len(value) - _SET_BYTES
+        if self._reads or remaining_bytes < 0 or (plan := plan_plain_set(key, value)) is None:
+            return False
+        self.writes.append((len(self.replies), command, plan))
+        self.replies.append(None)
+        self._plain_sets += 1
+        self._remaining_bytes, self.needs_node, self.is_full = remaining_bytes, True, len(self.replies) == COMMANDS_MAX
+        return True
+
     def _may_propose_reads(self, commands_in_use: int) -> bool:
         return (
             bool(self.writes)
@@ -129,6 +143,10 @@ class PipelineBatch:
         proceed()
 
     def _on_outcomes(self, outcomes: list[WriteOutcome]) -> None:
+        if self._plain_sets == len(self.replies) and {*map(type, outcomes)} == {WriteResult}:
+            self._session.revision = max(self._session.revision, outcomes[-1].revision or 0)
+            self._callback([OK] * len(outcomes))
+            return
         for (position, command, plan), outcome in zip(self.writes, outcomes, strict=True):
             self.replies[position] = outcome_reply(self._session, command, plan, outcome)
         if self._reads:

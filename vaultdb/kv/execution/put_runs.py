@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Any, Final
 
-from vaultdb.kv.commands import APPEND, KIND_FIELD, PUT
+from vaultdb.kv.commands import APPEND, KIND_FIELD, PUT, are_plain_puts
 from vaultdb.limits import FINGERPRINT_BYTES
 
 BY_SESSION: Final = 1
+_BULK_ITEMS_MIN: Final = 5
+"""From this length on, it pays to try validating a whole proposal in one call."""
 
 
 class PutRun:
@@ -61,6 +64,16 @@ def group_put_runs(requests: list[Any]) -> list[Any]:
     """Return the unvalidated items of a proposal in order, with puts and appends grouped into PutRuns."""
     items: list[Any] = []
     run: PutRun | None = None
+    if len(requests) >= _BULK_ITEMS_MIN and are_plain_puts(requests):
+        for kind, similar in groupby(requests, type):
+            if kind is list:
+                run = PutRun(PUT, has_session=False)
+                run.requests = [*similar]
+                run.pairs = [request[1][1] for request in run.requests]
+                items.append(run)
+            else:
+                items.extend(similar)
+        return items
     for request in requests:
         pair = _pair_of(request)
         if pair is None:

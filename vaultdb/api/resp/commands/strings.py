@@ -24,6 +24,7 @@ from vaultdb.api.resp.txn.buffer import (
     put_operation,
     string_of,
 )
+from vaultdb.errors import Rejected
 from vaultdb.kv import commands
 from vaultdb.kv.encoding.hashes import resembles_hash
 from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, is_collection
@@ -94,6 +95,15 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     else:
         return None
     return _with_marks(plan) if value.startswith(b"{") and _needs_mark(value) else plan
+
+
+def plan_plain_set(key: bytes, value: bytes) -> WritePlan | None:
+    """Plan a SET without options. Return None if it is invalid, or if its value may need a mark."""
+    try:
+        check_key_and_value(key, value)
+    except (CommandError, Rejected):
+        return None
+    return None if value[:1] == b"{" else WritePlan((commands.PUT, [key, value]), lambda _: OK)
 
 
 def _needs_mark(value: bytes) -> bool:
