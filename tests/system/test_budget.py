@@ -20,7 +20,7 @@ from vaultdb.wire.ordering import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PUT_BYTECODES = [38_800, 42_400, 59_700]
+PUT_BYTECODES = [38_800, 41_800, 59_700]
 """The last count of `python -m bench bytecodes`. Its `--tree` option shows where a difference comes from."""
 
 

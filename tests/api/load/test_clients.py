@@ -10,7 +10,7 @@ from tests.api.node import SLOW_MS
 from tests.api.served_node import ServedNode, with_ports
 from vaultdb import limits
 from vaultdb.api.gateway import stages
-from vaultdb.api.http import handler
+from vaultdb.api.http import fast_path, handler
 from vaultdb.api.load.clients import OTHER_TOKENS, ClientTable
 from vaultdb.api.resp import dispatcher
 from vaultdb.api.status import metrics
@@ -121,7 +121,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
     requests.
     """
     now_ns = [1 << 62]  # ahead of the gateway's real clock, whose times the timers then ignore
-    for module in (handler, stages, dispatcher):
+    for module in (handler, fast_path, stages, dispatcher):
         monkeypatch.setattr(module, "monotonic_ns", lambda: now_ns[0])
 
     async def scenario(ports: ServedNode) -> None:
