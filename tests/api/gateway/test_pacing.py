@@ -59,6 +59,17 @@ def test_asynchronous_writes_wait_only_for_the_previous_acknowledgement():
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("queued", [False, True])
+def test_two_large_groups_of_clients_merge_into_one_run(queued):
+    async def scenario():
+        node = BusyNode()
+        node.complete(await node.proposed_after(256, queued=queued))
+        assert await node.proposed_after(100, queued=queued) == []
+        assert len(await node.proposed_after(156, queued=queued)) == 256
+
+    asyncio.run(scenario())
+
+
 def test_clients_that_write_after_each_reply_stay_in_one_batch():
     async def scenario():
         node = BusyNode()
@@ -74,7 +85,7 @@ def test_clients_that_write_after_each_reply_stay_in_one_batch():
     [
         (False, 8, 1, {}),
         (True, 3, 1, {}),
-        (True, 8, 64, {}),
+        (True, 8, 512, {}),
         (True, 8, 1, {"value": bytes(70_000)}),
         (True, 8, 1, {"queued": True}),
     ],

@@ -13,7 +13,9 @@ PACE_NS = 25 * NS_PER_MS
 """The longest time that a run waits."""
 _WRITERS_MIN = 4
 """Writes are paced only if this many were in flight together. With fewer, slow clients would hold up fast ones."""
-_COMMANDS_MAX = 64
+_QUEUED_WRITERS_MIN = 64
+"""Asynchronous writes wait for other writers only if there are this many, because their latency is otherwise low."""
+_COMMANDS_MAX = 512
 _BYTES_MAX = 64 * limits.KIB
 """Writes are not paced while this many bytes are in flight, because the cost of a message then matters little."""
 
@@ -54,8 +56,7 @@ class WritePacer:
         """Send the writes, unless they are waiting."""
         if self._is_due:
             self._is_due, batcher = False, self._batcher
-            if batcher.unsent:
-                self._expected_writers = batcher.writes
+            self._expected_writers = batcher.writes
             if batcher.unsent_queued:
                 self._last_queued = batcher.unsent_queued[-1].requests[-1]
             batcher.flush(deadline_ns)
@@ -64,16 +65,19 @@ class WritePacer:
         """Return whether the run is small, and more writes are likely to join it soon.
 
         It waits for the previous proposal, and then for most of the writers that were active beside that one. Clients
-        that write again after each reply thus stay in one run. Asynchronous writes wait only for the acknowledgement
-        of the previous ones.
+        that write again after each reply thus stay in one run. An asynchronous proposal counts as complete once it is
+        acknowledged.
         """
         batcher = self._batcher
         if batcher.size_bytes >= _BYTES_MAX:
             return False
+        lacks_writers = 2 * batcher.writes <= self._expected_writers
         if batcher.unsent_queued:
-            return self._last_queued in batcher.sent and batcher.writes >= _WRITERS_MIN
+            if self._last_queued in batcher.sent:
+                return batcher.writes >= _WRITERS_MIN
+            return lacks_writers and self._expected_writers >= _QUEUED_WRITERS_MIN
         return (
             self._expected_writers >= _WRITERS_MIN
-            and (bool(batcher.sent) or 2 * batcher.writes <= self._expected_writers)
+            and (bool(batcher.sent) or lacks_writers)
             and batcher.commands - len(batcher.sent) < _COMMANDS_MAX
         )
