@@ -85,7 +85,7 @@ def test_clients_that_write_after_each_reply_stay_in_one_batch():
     [
         (False, 8, 1, {}),
         (True, 3, 1, {}),
-        (True, 8, 512, {}),
+        (True, 8, 64, {}),
         (True, 8, 1, {"value": bytes(70_000)}),
         (True, 8, 1, {"queued": True}),
     ],

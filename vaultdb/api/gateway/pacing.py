@@ -15,7 +15,8 @@ _WRITERS_MIN = 4
 """Writes are paced only if this many were in flight together. With fewer, slow clients would hold up fast ones."""
 _QUEUED_WRITERS_MIN = 64
 """Asynchronous writes wait for other writers only if there are this many, because their latency is otherwise low."""
-_COMMANDS_MAX = 512
+_COMMANDS_MAX = 64
+"""A run with this many commands does not wait, unless even more writers are expected."""
 _BYTES_MAX = 64 * limits.KIB
 """Writes are not paced while this many bytes are in flight, because the cost of a message then matters little."""
 
@@ -79,5 +80,5 @@ class WritePacer:
         return (
             self._expected_writers >= _WRITERS_MIN
             and (bool(batcher.sent) or lacks_writers)
-            and batcher.commands - len(batcher.sent) < _COMMANDS_MAX
+            and batcher.commands - len(batcher.sent) < max(_COMMANDS_MAX, self._expected_writers)
         )
