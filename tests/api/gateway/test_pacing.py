@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.api.links import ScriptedNode, turn
-from vaultdb.api.gateway.ipc import batcher
+from vaultdb.api.gateway import pacing
 from vaultdb.errors import Unknown
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.wire import ipc
@@ -13,7 +13,7 @@ from vaultdb.wire import ipc
 
 @pytest.fixture(autouse=True)
 def _endless_pace(monkeypatch):
-    monkeypatch.setattr(batcher, "PACE_NS", 3_600 * NS_PER_S)
+    monkeypatch.setattr(pacing, "PACE_NS", 3_600 * NS_PER_S)
 
 
 class BusyNode(ScriptedNode):
@@ -59,6 +59,17 @@ def test_asynchronous_writes_wait_only_for_the_previous_acknowledgement():
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("queued", [False, True])
+def test_two_large_groups_of_clients_merge_into_one_run(queued):
+    async def scenario():
+        node = BusyNode()
+        node.complete(await node.proposed_after(256, queued=queued))
+        assert await node.proposed_after(100, queued=queued) == []
+        assert len(await node.proposed_after(156, queued=queued)) == 256
+
+    asyncio.run(scenario())
+
+
 def test_clients_that_write_after_each_reply_stay_in_one_batch():
     async def scenario():
         node = BusyNode()
@@ -90,7 +101,7 @@ def test_other_writes_do_not_wait(is_contended, in_flight, writes, options):
 
 
 def test_the_wait_ends_without_a_reply_although_writes_keep_arriving(monkeypatch):
-    monkeypatch.setattr(batcher, "PACE_NS", 0)
+    monkeypatch.setattr(pacing, "PACE_NS", 0)
 
     async def scenario():
         node = BusyNode()
