@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -39,6 +40,7 @@ from vaultdb.errors import Unavailable, WrongIdentity
 from vaultdb.health.node_status import parse_status
 from vaultdb.kv.commands import put
 from vaultdb.kv.machine import StateMachine
+from vaultdb.maintenance import stopped_node, survivors
 from vaultdb.maintenance.archive import lineage
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import Entry
@@ -166,6 +168,15 @@ def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
     refused = recover(config, source, "--yes")
     assert refused.exit_code == 1
     assert "a majority (3 of the 5 voters) still have their data. Start those nodes" in refused.output
+
+
+def test_a_log_that_replaced_a_lost_one_does_not_count_towards_a_majority(config: Config) -> None:
+    end = stopped_node.read_log_end(leave(config, 0, LOG, applied=60))
+    intact = [survivors.Survivor(f"node{node}", replace(end, node=node)) for node in (1, 2)]
+    others = [intact[0], survivors.Survivor("node3", replace(end, node=3, is_replacement=True))]
+    survivors.check_minority(end, others, "")
+    with pytest.raises(Unavailable, match="3 of the 5 voters"):
+        survivors.check_minority(end, [*others, intact[1]], "")
 
 
 @pytest.mark.long

@@ -165,24 +165,24 @@ def _build_data_dir(
     verify.read_all(state, manifest)
     alone = configuration.with_nodes(replace(config, placement={}), (node.me,), _SOURCE)  # It must vote.
     with progress.display("recover", manifest.total_bytes) as advance:
-        cluster_id, notice = restore.make_nodes(
+        made = restore.make_nodes(
             alone, [work / node.name], [node], state, manifest, bump, advance, keep_tokens=options.keep_tokens
         )
     old_identity, identity = (directory / node.identity_path.name for directory in (source, work / node.name))
     if has_joined := manifest.node == node.id and old_identity.exists():
         shutil.copyfile(old_identity, identity)  # the new identity keeps its listen address
     if has_joined or not options.is_listed:  # without this file, `node --join` would try to join the lost cluster
-        JoinedIdentity(config.cluster.name, cluster_id, node.me, (node.me,)).write(identity)
+        JoinedIdentity(config.cluster.name, made.cluster_id, node.me, (node.me,)).write(identity)
     shutil.rmtree(state)
     others, _ = stopped_node.find_local(config)
     return RecoveryResult(
         node=node.name,
         moved={other.node.name: _unused_aside_name(other.node) for other in others},
         index=manifest.index,
-        revision=manifest.revision + bump,
+        revision=made.revision,
         unconfirmed=captured.unconfirmed,
         old_revision=manifest.revision,
-        notice=notice,
+        notice=made.notice(),
     )
 
 

@@ -19,7 +19,7 @@ import os
 import secrets
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,15 +54,22 @@ _TAPES_WARNING = (
 
 class NewCluster(NamedTuple):
     cluster_id: str
-    notice: str
-    """What the operator must know about the tokens and tapes of the new cluster. It may be empty."""
-
-
-class RestoreResult(NamedTuple):
-    manifest: Manifest
     revision: int
     """The revision of the restored data. The next write gets a higher revision."""
-    notice: str
+    tokens: restored_tokens.RestoredTokens
+    has_tapes: bool
+
+    def notice(self, omitted_tokens: Collection[str] = ()) -> str:
+        """Return what the operator must know about the cluster's tokens and tapes. It may be empty."""
+        return "\n".join([_TAPES_WARNING] * self.has_tapes + self.tokens.notice(omitted_tokens))
+
+
+def describe_backup(manifest: Manifest, keys: int) -> str:
+    """Return the sentence from which the operator can tell whether this is the right backup."""
+    return (
+        f"The backup is of the cluster {manifest.cluster} (id {manifest.cluster_id or 'unknown'}) as of"
+        f" {manifest.created or 'an unknown time'}, and contains {keys:,} key{'s' * (keys != 1)}."
+    )
 
 
 def restore(
@@ -74,7 +81,7 @@ def restore(
     *,
     only: Sequence[NodeConfig] = (),
     keep_tokens: bool = False,
-) -> RestoreResult:
+) -> NewCluster:
     """Create the data directories of all nodes, or of those in `only`, from the backup in `source`.
 
     `on_bytes` is called with the size of each chunk that is read. The files are verified against their checksums.
@@ -113,7 +120,7 @@ def restore(
             checkpoint.sync_directory(config.data_path)
         except OSError as error:
             raise IoFailed(f"{error.filename or config.data_path}: {error.strerror}") from error
-    return RestoreResult(manifest, manifest.revision + revisions_bump, made.notice)
+    return made
 
 
 def _put_in_place(place: Path, node: NodeConfig) -> None:
@@ -150,7 +157,7 @@ def make_nodes(
     databases = _make_databases(places, nodes)
     copy_verified(source, manifest, databases, on_bytes)
     for node, database in zip(nodes, databases, strict=True):
-        in_use, notice = _bump_revision(database, config, manifest, revisions_bump, keep_tokens=keep_tokens)
+        in_use, tokens, tapes = _bump_revision(database, config, manifest, revisions_bump, keep_tokens=keep_tokens)
         log_dir = database.parent / node.log_dir.name
         create_log(
             log_dir,
@@ -167,7 +174,7 @@ def make_nodes(
         copy_owner(database.parent, config.data_path)
         checkpoint.sync_directory(database.parent)
         checkpoint.sync_directory(database.parent.parent)
-    return NewCluster(cluster_id, notice)
+    return NewCluster(cluster_id, manifest.revision + revisions_bump, tokens, tapes)
 
 
 def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int, *, keep_tokens: bool = False) -> str:
@@ -262,11 +269,11 @@ def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callabl
 
 def _bump_revision(
     database: Path, config: Config, manifest: Manifest, revisions_bump: int, *, keep_tokens: bool
-) -> tuple[Versions, str]:
+) -> tuple[Versions, restored_tokens.RestoredTokens, bool]:
     """Durably raise the database's revision by `revisions_bump`, and remove its tokens (restored_tokens.py).
 
-    Return the format versions that the data needs, and a notice for the operator. Raises CorruptData if the database's
-    log index, revision or clock differs from the manifest.
+    Return the format versions that the data needs, what became of its tokens, and whether it has tapes. Raises
+    CorruptData if the database's log index, revision or clock differs from the manifest.
     """
     engine = Engine(database, config.storage, auto_compaction=False)  # There may be no space for a compaction.
     try:
@@ -281,6 +288,6 @@ def _bump_revision(
         gap = RestoreGap(position.revision, bumped.revision, clock.wall_ms())
         engine.write(tokens.changes, bumped, with_gap(engine, gap) if engine.retention.rules else {})
         engine.flush()
-        return engine.in_use(), "\n".join(filter(None, [_TAPES_WARNING if has_tapes(engine) else "", tokens.notice]))
+        return engine.in_use(), tokens, has_tapes(engine)
     finally:
         engine.close()

@@ -7,7 +7,7 @@ may predate a revocation. A token for joining is never kept, because it may have
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from vaultdb import limits
@@ -22,25 +22,30 @@ from vaultdb.storage.db.engine import Engine
 class RestoredTokens(NamedTuple):
     changes: Changes
     """The changes to write to the new database. They do not depend on the time, so all machines agree on them."""
-    notice: str
-    """The lines to show to the operator, or an empty string if the data has no roles or valid tokens."""
+    found: TokenTable | None
+    """The roles and tokens of the old data, without the tokens for joining."""
+    are_kept: bool
+
+    def notice(self, omitted: Collection[str]) -> list[str]:
+        """Return the lines to show to the operator. They do not mention the tokens that are named in `omitted`."""
+        return list(_notice(self.found, omitted, keep_tokens=self.are_kept)) if self.found else []
 
 
 def plan(engine: Engine, *, keep_tokens: bool) -> RestoredTokens:
     """Decide what becomes of the roles and tokens in a database, without changing it."""
     [stored] = engine.read([limits.TOKENS_KEY])
     if stored is None:
-        return RestoredTokens({}, "")
+        return RestoredTokens({}, None, keep_tokens)
     old = token_table.decode(stored[VALUE_FIELD])
     old = old._replace(tokens=[token for token in old.tokens if JOIN not in token.rights.may])
     new = old if keep_tokens else old._replace(tokens=[])
     value = (token_table.encode(new), stored[REVISION_FIELD]) if new.tokens or new.roles else None
-    return RestoredTokens({limits.TOKENS_KEY: value}, "\n".join(_notice(old, keep_tokens=keep_tokens)))
+    return RestoredTokens({limits.TOKENS_KEY: value}, old, keep_tokens)
 
 
-def _notice(table: TokenTable, *, keep_tokens: bool) -> Iterator[str]:
+def _notice(table: TokenTable, omitted: Collection[str], *, keep_tokens: bool) -> Iterator[str]:
     now_ms = clock.wall_ms()
-    valid = [token for token in table.tokens if not 0 < token.expires_ms <= now_ms]
+    valid = [token for token in table.tokens if token.name not in omitted and not 0 < token.expires_ms <= now_ms]
     if table.roles:
         yield f"These roles were kept, with their limits: {', '.join(role.name for role in table.roles)}."
     if valid and keep_tokens:

@@ -45,13 +45,36 @@ def compare(config: Config, source: Path, mine: LogEnd, copies: Sequence[Path], 
     beside, _ = _stopped_survivors(replace(config, data_dir=str(source.absolute().parent)), source)
     compared = [*others, *(one for one in beside if one.end.cluster_id == mine.cluster_id and one not in others)]
     _check_newest(source, mine, compared)
-    _check_minority(mine, others)
+    advice = (
+        "Start those nodes, and no writes will be lost. If one has unusable data, move its data directory away, and run"
+        " this command again"
+    )
+    check_minority(mine, others, advice)
+    return describe(mine, compared) + faults
 
+
+def newest(survivors: Sequence[Survivor]) -> Survivor | None:
+    """Logs are compared by term first, because a later leader may have replaced the last entries of an older log."""
+    return max(survivors, key=lambda one: one.end.position, default=None)
+
+
+def check_minority(mine: LogEnd, others: Sequence[Survivor], advice: str) -> None:
+    """Raise Unavailable if a majority has its data. A log that has replaced a lost one has no vote."""
+    left = mine.voters & {end.node for end in (mine, *(other.end for other in others)) if not end.is_replacement}
+    if len(left) > len(mine.voters) // 2:
+        raise Unavailable(
+            f"recovery is not needed: a majority ({len(left)} of the {len(mine.voters)} voters) still have their data."
+            f" {advice}"
+        )
+
+
+def describe(mine: LogEnd, compared: Sequence[Survivor]) -> list[str]:
+    """Return a line for each compared log, and one that names the remaining members."""
     report = [f"{one.name}: the last entry has term {one.end.term} and index {one.end.index}." for one in compared]
     known = {mine.node, *(one.end.node for one in compared)}
     if lost := [member.name for member in mine.members if member.id not in known]:
         report.append(f"These members could not be compared, and are assumed to be lost: {', '.join(lost)}.")
-    return report + faults
+    return report
 
 
 def _stopped_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[str]]:
@@ -116,7 +139,7 @@ def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
         raise _cannot_compare(probed, "its release is too old to report where its log ends", retry="Upgrade it")
     node = probed.node.id if status.id is None else status.id
     end = replace(mine, node=node, cluster_id=probed.cluster_id, term=status.last_term, index=status.stable_index)
-    return Survivor(f"{name} (running)", end)
+    return Survivor(f"{name} (running)", replace(end, is_replacement=False))
 
 
 def _check_silent(silent: Sequence[ProbedNode]) -> None:
@@ -155,20 +178,9 @@ def _check_one_cluster(mine: LogEnd, others: Sequence[Survivor]) -> None:
 
 
 def _check_newest(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
-    """Logs are compared by term first, because a later leader may have replaced the last entries of an older log."""
-    best = max(others, key=lambda other: other.end.position, default=None)
+    best = newest(others)
     if best is not None and best.end.position > mine.position:
         raise Unavailable(
             f"{best.name} has newer data: its last entry has term {best.end.term} and index {best.end.index}, while"
             f" {source} ends at term {mine.term} and index {mine.index}; recover from the newer data instead"
-        )
-
-
-def _check_minority(mine: LogEnd, others: Sequence[Survivor]) -> None:
-    left = mine.voters & {mine.node, *(other.end.node for other in others)}
-    if len(left) > len(mine.voters) // 2:
-        raise Unavailable(
-            f"recovery is not needed: a majority ({len(left)} of the {len(mine.voters)} voters) still have their data."
-            " Start those nodes, and no writes will be lost. If one has unusable data, move its data directory away,"
-            " and run this command again"
         )

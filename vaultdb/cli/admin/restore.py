@@ -16,7 +16,6 @@ from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
 from vaultdb.config import Config
 from vaultdb.errors import CorruptData
-from vaultdb.files.records import pluralize
 from vaultdb.maintenance import progress, restore, verify
 from vaultdb.maintenance.archive import lineage, reader, replay
 from vaultdb.maintenance.archive.store import local_path, open_store
@@ -91,16 +90,13 @@ def restore_backup(
                 configuration, directory, manifest, bump, advance, only=nodes, keep_tokens=keep_tokens
             )
     names_text = ", ".join(node.name for node in nodes)
-    click.echo(
-        f"The backup is of the cluster {manifest.cluster} (id {manifest.cluster_id or 'unknown'}) as of"
-        f" {manifest.created or 'an unknown time'}, and contains {pluralize(found.keys, 'key')}."
-    )
+    click.echo(restore.describe_backup(manifest, found.keys))
     click.echo(
         f"Restored {names_text} in {configuration.data_path} from {source} (revision {manifest.revision}). The next"
         f" revision is {restored.revision + 1}. You can start the new cluster now."
     )
-    if restored.notice:
-        advise(restored.notice)
+    if notice := restored.notice():
+        advise(notice)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from vaultdb.maintenance import progress
 from vaultdb.maintenance.archive import lineage, reader
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.reader import Timeline
-from vaultdb.maintenance.archive.store import Store
+from vaultdb.maintenance.archive.store import Store, is_tar_url
 from vaultdb.maintenance.restore import check_free_space
 from vaultdb.runtime import checkpoint, clock
 from vaultdb.runtime.checkpoint import Manifest
@@ -60,6 +60,8 @@ def restorable_timelines(store: Store) -> list[Timeline]:
     never empty.
     """
     found = [timeline for timeline in reader.timelines(store) if timeline.bases()]
+    if not found and is_tar_url(store.location):
+        raise NotFound(f"{store.location} names a tar file, which cannot be read from an object store; download it")
     if not found:
         raise NotFound(f"{store.location} is not an archive, or has no base backup yet")
     return found

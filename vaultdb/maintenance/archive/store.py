@@ -53,6 +53,10 @@ def is_url(location: str) -> bool:
     return re.match(r"[A-Za-z][A-Za-z0-9+]*://", location) is not None
 
 
+def is_tar_url(location: str) -> bool:
+    return is_url(location) and re.search(r"\.(tar(\.\w+)?|tgz|tbz2?|txz)$", location, re.IGNORECASE) is not None
+
+
 def local_path(location: str) -> Path | None:
     """Return the directory that a path or a file URL names, or None for any other URL. Raises ConfigInvalid."""
     if not location.startswith("file://"):
