@@ -31,6 +31,10 @@ ELSEWHERE = {
         ("packaging/test_kubernetes.py", "test_a_cluster_is_installed_heals_is_resized_and_upgraded"),
     ),
     "secret() { kubectl ": ("packaging/test_kubernetes_restore.py", "test_backup_restore_and_recovery"),
+    **dict.fromkeys(
+        ("for pod in $(kubectl ", 'kubectl exec "$pod" '),
+        ("packaging/test_kubernetes_restore.py", "test_a_wrong_restore_into_one_replica_is_undone"),
+    ),
     "hosts=$(printf ": (
         "packaging/test_kubernetes.py",
         "test_own_keys_a_spare_the_archiver_refused_upgrades_and_a_rollback",

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 
 import pytest
 
 from tests.documentation.pages import blocks
 from tests.packaging.kubernetes.cluster import Kubernetes
-from tests.packaging.test_kubernetes import PATIENT, check_members, kubernetes, restrict, secret, upgrade
+from tests.packaging.test_kubernetes import PATIENT, check_members, documented, kubernetes, restrict, secret, upgrade
 
 __all__ = ["kubernetes"]
 
 pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(3600)]
 
 INSTALL = f'helm install vaultdb packaging/helm --set image="$image" {PATIENT}'
+UPGRADE = f"helm upgrade vaultdb packaging/helm --reuse-values {PATIENT}"
+STOP = "kubectl delete statefulset vaultdb --cascade=foreground"
+UNINSTALL = "helm uninstall vaultdb; kubectl delete pods --all --now"
 
 
 def procedure(word: str, values: str = "replicas=3") -> str:
@@ -52,7 +56,7 @@ class RecordingClient:
 
 
 def lose_everything(kubernetes: Kubernetes) -> None:
-    kubernetes.run("helm uninstall vaultdb; kubectl delete pods --all --now; kubectl delete pvc -l app=vaultdb")
+    kubernetes.run(f"{UNINSTALL}; kubectl delete pvc -l app=vaultdb")
 
 
 def test_backup_restore_and_recovery(kubernetes: Kubernetes) -> None:
@@ -85,6 +89,7 @@ def test_backup_restore_and_recovery(kubernetes: Kubernetes) -> None:
         kubernetes.wait_until(lambda: "existing cluster" in kubernetes.log("vaultdb-1", "node"), "an empty node runs")
         assert "The restore wednesday is finished" in (output := kubernetes.run(procedure("from=volumes"))), output
         assert "Recovering from node2" in output
+        assert "token create" not in output
         check_members(kubernetes, 3)
         assert client.read() == client.recorded
         assert client.write("recovered") > revision + 1_000_000_000
@@ -141,3 +146,74 @@ def test_the_archive_is_restored_to_a_chosen_time_and_only_once(kubernetes: Kube
         lose_everything(kubernetes)
         assert "has already run" in kubernetes.run(restore.partition("job=")[0])
         assert client.read() == {}
+
+
+def test_a_wrong_restore_into_one_replica_is_undone(kubernetes: Kubernetes) -> None:
+    with kubernetes.new_namespace("undo", machines=3):
+        kubernetes.run(f"{INSTALL} --set replicas=3,minMachines=3")
+        client = RecordingClient(kubernetes, secure=True)
+        client.write("wrong")
+        client.request("/cluster/backup", "-X POST -o backup.tar")
+        wrong = client.recorded
+        client.write("right")
+        restore = procedure("from=upload", "replicas=1,restore.replaceData=true")
+        output = kubernetes.run(f"{STOP}\n{restore}")
+        assert "The restore monday is finished" in output, output
+
+        # A majority of the replaced cluster starts without the values of the restore, while no other pod answers.
+        machine = kubernetes.get("pod vaultdb-0")["spec"]["nodeName"]
+        kubernetes.run(f"{UNINSTALL}; kubectl cordon {machine}")
+        kubernetes.run(f"{INSTALL} --set replicas=3,hookTimeoutSeconds=10", succeeds=False)
+        kubernetes.wait_until(
+            lambda: all("does not start" in kubernetes.log(f"vaultdb-{one}", "check-volume") for one in (1, 2)),
+            "the replaced volumes are held back",
+        )
+        kubernetes.run(f"kubectl uncordon {machine}; {UPGRADE}")
+        check_members(kubernetes, 3)
+        assert client.read() == wrong
+
+        output = kubernetes.run(procedure("log verify"))
+        logs = re.findall(r"(/\S+/node(\d)\.old-\d+)\n.*?term (\d+) and index (\d+)", output, re.DOTALL)
+        assert len(logs) == 3, output
+        old, number, *_ = max(logs, key=lambda log: (int(log[2]), int(log[3])))
+        kubernetes.run(f"pod=pod/vaultdb-{number} old={old}\n{procedure('/tmp/undo')}")
+        output = kubernetes.run(restore.replace("monday", "undo"))
+        assert "The restore undo is finished" in output, output
+        assert client.read() == client.recorded
+
+
+def test_an_interrupted_restore_whose_volumes_are_gone_needs_a_new_id(kubernetes: Kubernetes) -> None:
+    with kubernetes.new_namespace("interrupted", machines=1):
+        kubernetes.run(f"{INSTALL} --set replicas=1,secure=false")
+        client = RecordingClient(kubernetes, secure=False)
+        client.write("saved")
+        client.request("/cluster/backup", "-X POST -o backup.tar")
+        lose_everything(kubernetes)
+        kubernetes.run(restore := procedure("from=upload", "replicas=1,secure=false"))
+        kubernetes.run(
+            "kubectl get configmap vaultdb-restores -o json | sed s/finished/committed/ | kubectl replace -f -"
+        )
+        lose_everything(kubernetes)
+        kubernetes.run(restore.partition("job=")[0], succeeds=False)
+        assert "the restored data is gone" in kubernetes.log("vaultdb-before-*", "hook")
+        assert "The restore again is finished" in (output := kubernetes.run(restore.replace("monday", "again"))), output
+        assert client.read() == client.recorded
+
+
+def test_a_restore_of_a_rendered_chart_is_cancelled(kubernetes: Kubernetes) -> None:
+    def apply(values: str = "") -> None:
+        options = f"{PATIENT} --set replicas=3,secure=false{values}"
+        kubernetes.run(documented("kubectl delete job").replace("desk", "applied").replace(" | ", f" {options} | "))
+        kubernetes.wait_until(lambda: kubernetes.get("job vaultdb-after")["status"].get("succeeded"), "the hook ends")
+
+    with kubernetes.new_namespace("applied", machines=1):
+        apply()
+        client = RecordingClient(kubernetes, secure=False)
+        client.write("kept")
+        kubernetes.run(STOP)
+        apply(",restore.id=monday,restore.from=upload")
+        kubernetes.wait_until(lambda: kubernetes.log("vaultdb-?", "restore").count("Waiting") == 3, "all pods wait")
+        kubernetes.run("kubectl delete job -l app=vaultdb-restore")
+        apply()
+        check_members(kubernetes, 3)
+        assert client.read() == client.recorded

@@ -8,7 +8,7 @@ import tomllib
 from decimal import Decimal
 from pathlib import Path
 
-from kube import Document, HookFailed, Release, annotation, kubernetes, restore_record, restore_records
+from kube import Document, HookFailed, Release, Unrecoverable, annotation, kubernetes, last_restore, restore_record
 
 import vaultdb
 
@@ -16,6 +16,7 @@ STATEFUL_SETS = Path("/etc/vaultdb/statefulsets.json")
 """The StatefulSets of the nodes and the monitor, as Helm is about to apply them."""
 CLUSTER_NAME = "vaultdb/cluster"
 """The annotation that the second hook gives to the claims of a founded cluster. It lasts as long as the data does."""
+RESTORE_AGAIN = "to restore again, stop the nodes, and set a new `restore.id`"
 
 
 def running_config(release: Release) -> Document:
@@ -23,10 +24,15 @@ def running_config(release: Release) -> Document:
     return tomllib.loads(found["data"]["production.toml"]) if found else {}
 
 
+def founded_claims(release: Release) -> dict[str, str]:
+    """Return the claims that have held the data of a cluster, each with that cluster's name."""
+    claims = {name: kubernetes("GET", release.path("persistentvolumeclaims", name)) for name in release.claims}
+    return {name: cluster for name, claim in claims.items() if (cluster := annotation(claim, CLUSTER_NAME))}
+
+
 def founded_name(release: Release) -> str:
     """Return the name of the cluster whose data is on the volumes, or an empty string if none is recorded."""
-    claims = (kubernetes("GET", release.path("persistentvolumeclaims", name)) for name in release.claims)
-    return next(filter(None, (annotation(claim, CLUSTER_NAME) for claim in claims)), "")
+    return next(iter(founded_claims(release).values()), "")
 
 
 def is_founded(release: Release, running: Document) -> bool:
@@ -76,20 +82,45 @@ def awaits_restore(release: Release, running: Document) -> bool:
     return bool(current) and not is_serving and restore_record(release, current)["state"] == "copying"
 
 
+def check_kept_claims(release: Release, pods: int) -> None:
+    """Refuse to found a cluster on the first claims while later ones have the data of an existing cluster."""
+    if release.restore and restore_record(release, release.restore["id"])["state"] != "finished":
+        return
+    if (kept := founded_claims(release)) and kept.keys().isdisjoint(release.claims[:pods]):
+        raise HookFailed(
+            f"the nodes could found an empty cluster, because only {', '.join(kept)} are known to have data. Set"
+            " `replicas` high enough to use those claims, or delete them if you do not need their data"
+        )
+
+
+def volume_of(release: Release, claim: str) -> str:
+    found = kubernetes("GET", release.path("persistentvolumeclaims", claim))
+    return str(found["spec"].get("volumeName", "")) if found else ""
+
+
+def check_restored_volumes(release: Release, record: Document) -> None:
+    """Raise Unrecoverable unless a majority of the volumes to which a restore was committed still exists."""
+    volumes = record.get("volumes", {})  # Chart 0.7.0 did not record them.
+    lost = [claim for claim, volume in volumes.items() if volume_of(release, claim) != volume]
+    if len(lost) > len(volumes) // 2:
+        raise Unrecoverable(f"the restored data is gone with the volumes of {', '.join(lost)}; {RESTORE_AGAIN}")
+
+
 def check_restore(release: Release, running: Document | None) -> None:
-    wanted, records = release.restore.get("id", ""), restore_records(release)
-    last = max(records, key=lambda name: records[name].get("revision", 0), default=wanted)
+    wanted, (last, last_record) = release.restore.get("id", ""), last_restore(release)
     # Only some pods may have switched to the data of a committed restore, so only a new restore may take its place.
     is_new = wanted and restore_record(release, wanted)["state"] == "copying"
-    if last != wanted and records[last]["state"] == "committed" and not is_new:
-        raise HookFailed(f"the restore {last} is replacing the data already; keep its values until it has finished")
+    if last_record.get("state") == "committed" and not is_new:
+        check_restored_volumes(release, last_record)
+        if last != wanted:
+            raise HookFailed(f"the restore {last} is replacing the data already; keep its values until it has finished")
     if not wanted:
         return
     if (record := restore_record(release, wanted))["state"] != "copying":
         if record["values"] != release.restore:
-            raise HookFailed(
-                f"the restore {wanted} has run with other values; to restore again, set a new `restore.id`"
-            )
+            raise HookFailed(f"the restore {wanted} has run with other values; {RESTORE_AGAIN}")
+        if record["state"] == "committed" and wanted != last:
+            raise HookFailed(f"the restore {wanted} cannot finish, because {last} has replaced it; {RESTORE_AGAIN}")
     elif running and not awaits_restore(release, running):
         raise HookFailed(
             f"a restore cannot begin while the nodes run. Stop them with `kubectl -n {release.namespace} delete"

@@ -18,7 +18,6 @@ import datetime
 import json
 import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -30,6 +29,7 @@ from kube import (
     Release,
     annotation,
     kubernetes,
+    last_restore,
     read_secret,
     restore_record,
     retry,
@@ -38,8 +38,10 @@ from kube import (
 
 from vaultdb import config
 from vaultdb.client.admin import ClusterAdmin
+from vaultdb.cluster import discovery, switchover, view
 from vaultdb.cluster.provisioning import credentials
 from vaultdb.errors import Unauthorized, VaultError
+from vaultdb.health.status_model import Members
 from vaultdb.net import tokens
 from vaultdb.net.hosts import canonical
 from vaultdb.net.tls import trust_of
@@ -49,12 +51,6 @@ KEYS = Path("/etc/vaultdb/keys")
 RENEW_BEFORE = datetime.timedelta(days=365)
 RESIZE_WAIT_S = 60
 """How long the first hook waits for the cluster to allow a change of its size."""
-
-
-def vaultdb(*arguments: str) -> None:
-    done = subprocess.run(["vaultdb", *arguments, "--config", CONFIG], capture_output=True, text=True)
-    if done.returncode:
-        raise HookFailed(done.stderr.strip().rpartition("Error: ")[2])
 
 
 # Keys.
@@ -200,8 +196,19 @@ class Cluster:
             if keys and credentials.public_key_of(self._config, node.name) not in keys:
                 raise HookFailed(f"{refusal} the cluster does not know the new {node.name}.peer-key")
 
+    def position(self) -> tuple[str, int]:
+        """Return the id of the running cluster, and the revision of its leader."""
+        document = self._admin.members()
+        for address in discovery.member_addresses(Members.from_json(document)):
+            if document["cluster_id"] and address.id == document["leader"]:
+                status = view.fetch(config.NodeConfig(self._config, address), timeout_s=10)
+                if status.revision is not None:
+                    return document["cluster_id"], status.revision
+        raise HookFailed("the cluster has not reported its revision yet")
+
     def finish(self) -> None:
         self._members()  # This fails until the cluster has been founded.
+        self._complete_restore_record()
         record = {"metadata": {"annotations": {checks.CLUSTER_NAME: self._config.cluster.name}}}
         for node in self._config.nodes:
             kubernetes("PATCH", self._release.path("persistentvolumeclaims", self._release.claims[node.id]), record)
@@ -220,6 +227,15 @@ class Cluster:
             self._admin.change({"change": "remove", "id": row["id"]})
             print(f"Removed {row['name']}.")
 
+    def _complete_restore_record(self) -> None:
+        """Chart 0.7.0 did not record the id of a restored cluster, which check-volume.py needs."""
+        name, record = last_restore(self._release)
+        if record and "cluster_id" not in record:
+            cluster_id, revision = self.position()
+            if revision >= record["revision"]:
+                patch = {"data": {name: json.dumps(record | {"cluster_id": cluster_id})}}
+                kubernetes("PATCH", self._release.path("configmaps", f"{self._release.name}-restores"), patch)
+
     def _add_new(self) -> None:
         members = {row["name"] for row in self._members()}
         for node in self._config.nodes:
@@ -234,12 +250,14 @@ class Cluster:
                 print(f"Added {node.name} as a learner.")
 
     def _switch_over(self) -> None:
-        """Change the voters in one step. The command refuses unless all the new voters are up and have caught up."""
+        """Change the voters in one step. This fails unless all the new voters are up and have caught up."""
         ranked = sorted(self._staying(), key=lambda row: (row["role"] == "learner", row["id"]))
         outside = [row for row in self._members() if not self._is_pod(row) and row["role"] != "learner"]
-        names = [row["name"] for row in (*ranked[: self._release.replicas], *outside)]
-        vaultdb("switchover", *names, "--yes")
-        print(f"The voters are now {', '.join(names)}.")
+        voters = {row["id"]: row["name"] for row in (*ranked[: self._release.replicas], *outside)}
+        target = switchover.Target({*voters}, spares=set())
+        if changes := switchover.changes_for(switchover.check(self._admin, target.voters), target):
+            switchover.execute(self._admin, target, changes)
+        print(f"The voters are now {', '.join(voters.values())}.")
 
     def _create_tokens(self) -> None:
         """Give each kind of pod a token with the rights that it needs, unless the Secret has a valid one."""
@@ -317,6 +335,8 @@ def before(release: Release) -> None:
         files = fetch_keys(release, may_create=not (is_founded or old_root or release.existing_secret))
     cluster = config.load(CONFIG)
     checks.check_cluster_name(release, cluster.cluster.name)
+    if not running or checks.awaits_restore(release, running):
+        checks.check_kept_claims(release, len(cluster.nodes))
     names = set(release.extra_names)
     old_names = set(json.loads(annotation(running, "vaultdb/extra-names") or json.dumps(release.extra_names)))
     if release.existing_secret:
@@ -349,17 +369,41 @@ def before(release: Release) -> None:
         retry(Cluster(release, cluster).prepare, min(RESIZE_WAIT_S, release.timeout_s))
 
 
+def replace_waiting_pods(release: Release) -> None:
+    """Delete the pods that still wait for a restore that was cancelled or corrected.
+
+    With `kubectl apply`, the first hook runs too late to delete the StatefulSet, whose rolling restart then stops at
+    the first pod, because that cannot become ready alone.
+    """
+    for number in range(len(release.claims)):
+        pod = kubernetes("GET", path := release.path("pods", f"{release.name}-{number}"))
+        if not pod or pod["status"]["phase"] != "Pending":
+            continue
+        awaited = [one["args"][0] for one in pod["spec"].get("initContainers", ()) if one["name"] == "restore"]
+        if not awaited or restore_record(release, awaited[0])["state"] != "copying":
+            continue
+        found = kubernetes("GET", release.path("statefulsets", release.name))
+        is_observed = found and found["status"].get("observedGeneration") == found["metadata"]["generation"]
+        if not (found and is_observed and annotation(found, "vaultdb/values") == release.values_digest):
+            raise HookFailed("the StatefulSet has not been updated yet")
+        if pod["metadata"]["labels"]["controller-revision-hash"] != found["status"]["updateRevision"]:
+            kubernetes("DELETE", path, {"preconditions": {"uid": pod["metadata"]["uid"]}})
+            print(f"Replaced the pod {pod['metadata']['name']}, which was waiting for the restore {awaited[0]}.")
+
+
+def connect(release: Release) -> Cluster:
+    """Return the cluster, once its nodes accept the current root token."""
+    if release.secure:  # `kubectl apply` starts both Jobs at once, so even the keys may not exist yet.
+        fetch_keys(release, may_create=False)
+        apply_root_token(release, config.load(CONFIG).security.root_token_sha256)
+    return Cluster(release, config.load(CONFIG))
+
+
 def after(release: Release) -> None:
-    if release.restore and restore_record(release, release.restore["id"])["state"] != "finished":
-        return  # A restore may outlast Helm's timeout, so its Job calls this function at the end.
-
-    def finish() -> None:
-        if release.secure:  # `kubectl apply` starts both Jobs at once, so even the keys may not exist yet.
-            fetch_keys(release, may_create=False)
-            apply_root_token(release, config.load(CONFIG).security.root_token_sha256)
-        Cluster(release, config.load(CONFIG)).finish()
-
-    retry(finish, release.timeout_s)
+    retry(lambda: replace_waiting_pods(release), release.timeout_s)
+    # A restore may outlast Helm's timeout, so its Job takes the remaining steps.
+    if not release.restore or restore_record(release, release.restore["id"])["state"] == "finished":
+        retry(lambda: connect(release).finish(), release.timeout_s)
 
 
 def main() -> None:

@@ -26,6 +26,10 @@ class HookFailed(Exception):
     """A step cannot be completed now. The message gives the reason."""
 
 
+class Unrecoverable(HookFailed):
+    """A step cannot succeed later either, so it is not retried."""
+
+
 @dataclasses.dataclass(frozen=True)
 class Release:
     """The values that templates/_release.tpl passes in the variable RELEASE."""
@@ -107,6 +111,12 @@ def restore_record(release: Release, restore_id: str) -> Document:
     return restore_records(release).get(restore_id, {"state": "copying"})
 
 
+def last_restore(release: Release) -> tuple[str, Document]:
+    """Return the id and the record of the latest restore that was committed. Both are empty if there is none."""
+    committed = [(name, record) for name, record in restore_records(release).items() if record["state"] != "copying"]
+    return max(committed, key=lambda one: one[1]["revision"], default=("", {}))
+
+
 def read_secret(release: Release, name: str) -> dict[str, bytes]:
     found = kubernetes("GET", release.path("secrets", name)) or {}
     return {file: base64.b64decode(text) for file, text in found.get("data", {}).items()}
@@ -128,7 +138,7 @@ def retry(step: Callable[[], object], timeout_s: float) -> None:
             step()
             return
         except (HookFailed, VaultError) as error:
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= deadline or isinstance(error, Unrecoverable):
                 raise
             if str(error) != reported:
                 reported = str(error)

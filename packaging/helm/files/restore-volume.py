@@ -5,15 +5,19 @@ cluster they need the root token.
 
     POST begin       discards earlier attempts, and describes the node's present data
     POST backup      makes a backup of that data, and lists its files
+    POST make_room   discards that backup, and fails unless the volume has enough space for the restore
     GET, PUT files/  reads or writes a file of the backup
     POST restore     creates the node's new data from the backup, next to the present data
 
-The present data is moved aside only once the Job has recorded that all volumes have the new data.
+The present data is moved aside only once the Job has recorded that all volumes have the new data. If the restore is
+cancelled instead, check-volume.py deletes the copies.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import hmac
+import importlib
 import json
 import os
 import re
@@ -22,15 +26,17 @@ import signal
 import socket
 import socketserver
 import ssl
-import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
-from vaultdb.errors import Unavailable, VaultError
+from vaultdb import config
+from vaultdb.errors import CorruptData, Unavailable, VaultError
+from vaultdb.maintenance import backup, restore, verify
 from vaultdb.maintenance.stopped_node import read_log_end
 from vaultdb.net.tokens import digest_of
 from vaultdb.runtime.checkpoint import sync_directory
@@ -40,14 +46,10 @@ DATA = Path("/var/lib/vaultdb")
 KEYS = Path("/etc/vaultdb/keys")
 RECORDS = Path("/etc/vaultdb/restores")
 CHUNK_BYTES = 1 << 20
+CHART_TOKENS = ("helm-node", "helm-monitor", "helm-archiver", "helm-prometheus")
+"""The hooks create these tokens again, so the operator need not."""
 
-
-def vaultdb(*arguments: str | Path) -> str:
-    command = ["vaultdb", *map(str, arguments), "--config", CONFIG, "--set", "backup.archive="]  # Only the Job has it.
-    done = subprocess.run(command, capture_output=True, text=True)
-    if done.returncode:
-        raise Unavailable(done.stderr.strip().rpartition("Error: ")[2] or f"exit status {done.returncode}")
-    return done.stdout
+check_volume = importlib.import_module("check-volume")
 
 
 class Volume:
@@ -68,6 +70,9 @@ class Volume:
             raise Unavailable("another Job has taken over this restore")
 
     def begin(self, attempt: int) -> dict[str, Any]:
+        check_volume.put_in_place(
+            self.name, check_volume.last_restore()
+        )  # An earlier restore may have been interrupted.
         shutil.rmtree(self._attempts.parent, ignore_errors=True)
         self.backup_dir(attempt).mkdir(parents=True)
         try:
@@ -77,40 +82,41 @@ class Volume:
         except VaultError as error:
             return {"fault": str(error)}
         return {
-            "id": end.node,
-            "cluster_id": end.cluster_id,
-            "position": end.position,
-            "voters": sorted(end.voters),
-            "is_replacement": end.is_replacement,
+            "end": dataclasses.asdict(end) | {"voters": sorted(end.voters)},
+            "is_replaced": check_volume.is_replaced(end.cluster_id, check_volume.last_restore()),
         }
 
     def backup(self, attempt: int) -> list[str]:
-        shutil.rmtree(self.backup_dir(attempt), ignore_errors=True)
-        vaultdb("backup", "create", self.backup_dir(attempt), "--local", "--from", DATA / self.name)
+        backup.copy(DATA / self.name, self.backup_dir(attempt), config.load(CONFIG).storage)
         return os.listdir(self.backup_dir(attempt))
 
-    def restore(self, attempt: int, bump: int, keep_tokens: bool) -> str:
-        backup = self.backup_dir(attempt)
-        options = ["--node", self.name, f"--bump-revisions={bump}", *["--keep-tokens"] * keep_tokens]
-        output = vaultdb("restore", backup, "--data", backup.with_name("data"), *options)
-        shutil.rmtree(backup)
-        for directory in backup.parents[:4]:
-            sync_directory(directory)
-        return output
+    def make_room(self, attempt: int, backup_bytes: int) -> None:
+        for path in self.backup_dir(attempt).iterdir():
+            path.unlink()
+        restore.check_free_space([DATA], 2 * backup_bytes + config.load(CONFIG).disk.reserve_bytes)
 
-    def commit(self, attempt: int) -> None:
-        """Put the data of `attempt` in place. A volume that was created later has none, and is left as it is."""
-        new, place = self.backup_dir(attempt).with_name("data") / self.name, DATA / self.name
-        if new.exists():
-            (DATA / f"{self.name}.rebuild.json").unlink(missing_ok=True)
-            if place.exists():
-                aside = place.rename(DATA / f"{self.name}.old-{time.time():.0f}")
-                print(f"Moved the previous data to {aside}. Keep it until you have checked the restored cluster.")
-            new.rename(place)
-            print(f"{self.name} now has the restored data.")
+    def restore(self, attempt: int, bump: int, keep_tokens: bool) -> dict[str, Any]:
+        """Return the fields of `Restored` in restore.py."""
+        source = self.backup_dir(attempt)
+        cluster = dataclasses.replace(config.load(CONFIG), data_dir=str(source.with_name("data")))
+        manifest, warning = verify.load(source), ""
+        found = verify.read_all(source, manifest)
+        try:
+            verify.check_history("the backup", found)
+        except CorruptData as error:
+            warning = str(error)
+        only = [cluster.node(int(self.name.removeprefix("node")))]
+        made = restore.restore(cluster, source, manifest, bump, lambda _: None, only=only, keep_tokens=keep_tokens)
+        shutil.rmtree(source)
+        for directory in source.parents[:4]:
+            sync_directory(directory)
+        notice = made.notice(() if keep_tokens else CHART_TOKENS)
+        return {"cluster_id": made.cluster_id, "keys": found.keys, "notice": notice, "warning": warning}
+
+    def commit(self) -> None:
+        check_volume.put_in_place(self.name, check_volume.last_restore())
         self.marker.touch()
         sync_directory(DATA)
-        shutil.rmtree(self._attempts.parent, ignore_errors=True)
 
 
 class Server(socketserver.ThreadingTCPServer):
@@ -136,7 +142,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         volume, root_sha256 = self.server.volume, self.server.root_sha256
-        steps = r"(\d{1,9})/(begin|backup|restore|files/\w[\w.-]*)"
+        steps = r"(\d{1,9})/(begin|backup|make_room|restore|files/\w[\w.-]*)"
         match = re.fullmatch(f"/restore/{volume.restore_id}/{volume.name}/{steps}", self.path)
         token = self.headers.get("Authorization", "").removeprefix("Bearer ")
         if match is None:
@@ -145,25 +151,32 @@ class Handler(BaseHTTPRequestHandler):
         elif root_sha256 and not hmac.compare_digest(digest_of(token), root_sha256):
             self._reply(401, {"detail": "a restore requires the root token"})
         else:
+            body = self._body()
             try:
                 with volume.lock:
-                    self._execute(volume, int(match[1]), match[2])
+                    self._execute(volume, int(match[1]), match[2], body)
             except (VaultError, OSError) as error:
                 print(f"Error: {error}")
+                for _ in body:  # The Job reads the reply only after it has sent the whole request.
+                    pass
                 self._reply(409, {"detail": str(error)})
 
     do_POST = do_PUT = do_GET
 
-    def _execute(self, volume: Volume, attempt: int, step: str) -> None:
-        volume.check_current(attempt)
+    def _body(self) -> Iterator[bytes]:
         left = int(self.headers.get("Content-Length", 0))
+        while chunk := self.rfile.read(min(left, CHUNK_BYTES)):
+            left -= len(chunk)
+            yield chunk
+
+    def _execute(self, volume: Volume, attempt: int, step: str, body: Iterator[bytes]) -> None:
+        volume.check_current(attempt)
         path = volume.backup_dir(attempt) / step.removeprefix("files/")
         if not step.startswith("files/"):
-            self._reply(200, getattr(volume, step)(attempt, **json.loads(self.rfile.read(left))))
+            self._reply(200, getattr(volume, step)(attempt, **json.loads(b"".join(body))))
         elif self.command == "PUT":
             with path.open("wb") as target:
-                while chunk := self.rfile.read(min(left, CHUNK_BYTES)):
-                    left -= target.write(chunk)
+                target.writelines(body)
             self._reply(200, {})
         else:
             with path.open("rb") as source:
@@ -181,28 +194,27 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
 
-def committed_attempt(restore_id: str) -> int | None:
+def is_committed(restore_id: str) -> bool:
     try:
-        record = json.loads((RECORDS / restore_id).read_text())
+        return bool(json.loads((RECORDS / restore_id).read_text())["state"] != "copying")
     except FileNotFoundError:
-        return None
-    return None if record["state"] == "copying" else int(record["attempt"])
+        return False
 
 
 def main(restore_id: str, listen: str) -> None:
     os.umask(0o077)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # The first process of a container has no default handler.
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(1))  # The first process of a container has no default handler.
     volume = Volume(f"node{os.environ['HOSTNAME'].rpartition('-')[2]}", restore_id)
     if volume.marker.exists():
         return
-    if committed_attempt(restore_id) is None:
+    if not is_committed(restore_id):
         print(f"Waiting until the restore {restore_id} has reached all volumes. The log of its Job shows the progress.")
         server = Server((listen, 11000), volume, os.environ.get("VAULTDB_SECURITY__ROOT_TOKEN_SHA256", ""))
         threading.Thread(target=server.serve_forever, daemon=True).start()
-    while (attempt := committed_attempt(restore_id)) is None:
+    while not is_committed(restore_id):
         time.sleep(1)
     with volume.lock:
-        volume.commit(attempt)
+        volume.commit()
 
 
 if __name__ == "__main__":

@@ -5,7 +5,9 @@ which outlives the release, has a record for each `restore.id`. It passes throug
 
     copying     The volumes receive the new data next to what they have. Another attempt starts from the beginning.
     committed   All volumes have the data of one attempt, and the pods switch to it. It is never restored again.
-    finished    The cluster runs, and the chart's tokens have been created.
+    finished    The cluster has shown the restored revision, and the chart's tokens have been created.
+
+A committed record has the new cluster's id and revision, and the names of its voters' volumes.
 """
 
 from __future__ import annotations
@@ -25,20 +27,23 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
+import checks
 import click
 import hooks
-from kube import Document, HookFailed, Release, kubernetes
+from kube import Document, HookFailed, Release, Unrecoverable, kubernetes, retry
+from pydantic import TypeAdapter
 
 from vaultdb import config
 from vaultdb.cli.console import warn
 from vaultdb.cli.moments import MOMENT
-from vaultdb.errors import VaultError
-from vaultdb.maintenance import verify
+from vaultdb.errors import NotFound, VaultError
+from vaultdb.maintenance import stopped_node, survivors, verify
 from vaultdb.maintenance.archive import lineage, replay
-from vaultdb.maintenance.archive.store import open_store
-from vaultdb.maintenance.restore import REVISIONS_BUMP
+from vaultdb.maintenance.archive.store import is_tar_url, open_store
+from vaultdb.maintenance.loginspect import LogEnd
+from vaultdb.maintenance.restore import REVISIONS_BUMP, describe_backup
 from vaultdb.net import tokens
 
 BACKUP = Path("/var/lib/vaultdb/backup")
@@ -49,12 +54,21 @@ class NotReached(HookFailed):
     """A pod is not waiting for this restore, or its connection broke."""
 
 
+class Restored(NamedTuple):
+    """What a pod reports about its new data."""
+
+    cluster_id: str
+    keys: int
+    notice: str
+    warning: str
+
+
 class Records:
     """The records of all restores. A write fails if another Job has written since this one read them."""
 
     def __init__(self, release: Release) -> None:
         name, path = f"{release.name}-restores", release.path("configmaps")
-        self._id, self._path = release.restore["id"], f"{path}/{name}"
+        self._release, self._id, self._path = release, release.restore["id"], f"{path}/{name}"
         empty = {"metadata": {"name": name, "labels": release.labels}}
         self._load(kubernetes("GET", self._path) or kubernetes("POST", path, empty))
 
@@ -64,6 +78,11 @@ class Records:
         self._version = found["metadata"]["resourceVersion"]
         self.all = {name: json.loads(text) for name, text in found.get("data", {}).items()}
         self.own: Document = self.all.get(self._id, {"state": "copying", "attempt": 0})
+
+    def commit(self, cluster_id: str, revision: int) -> None:
+        claims = self._release.claims[: self._release.replicas]
+        volumes = {claim: checks.volume_of(self._release, claim) for claim in claims}
+        self.update(state="committed", cluster_id=cluster_id, revision=revision, volumes=volumes)
 
     def update(self, **fields: Any) -> None:
         patch = {"metadata": {"resourceVersion": self._version}, "data": {self._id: json.dumps(self.own | fields)}}
@@ -98,11 +117,14 @@ class Pod:
             with self._request("GET", f"files/{name}") as response, (BACKUP / Path(name).name).open("wb") as file:
                 shutil.copyfileobj(response, file)
 
-    def restore(self, bump: int, *, keep_tokens: bool) -> str:
+    def make_room(self, backup_bytes: int) -> None:
+        self._call("make_room", backup_bytes=backup_bytes)
+
+    def restore(self, bump: int, *, keep_tokens: bool) -> Restored:
         for path in BACKUP.iterdir():
             with path.open("rb") as file, self._request("PUT", f"files/{path.name}", file) as response:
                 response.read()
-        return str(self._call("restore", bump=bump, keep_tokens=keep_tokens))
+        return Restored(**self._call("restore", bump=bump, keep_tokens=keep_tokens))
 
     def _call(self, step: str, **arguments: Any) -> Any:
         with self._request("POST", step, json.dumps(arguments).encode()) as response:
@@ -137,30 +159,28 @@ class Pod:
             connection.close()
 
 
-def best_survivor(volumes: dict[str, Document]) -> str:
-    """Return the name of the node with the newest log. Raises HookFailed where `vaultdb recover` would refuse."""
-    for name, found in volumes.items():
-        if "position" in found:
-            print("{}: the last entry has term {} and index {}.".format(name, *found["position"]))
-        else:
-            print(f"{name}: {found.get('fault', 'the volume has no data')}.")
-    logs = {name: found for name, found in volumes.items() if "position" in found}
-    if not logs:
+def best_survivor(cluster: config.Config, volumes: dict[str, Document]) -> survivors.Survivor:
+    """Return the node with the newest log. The data of a replaced cluster counts only if there is no other."""
+    readable = {name: found for name, found in volumes.items() if "end" in found}
+    current = {name: found for name, found in readable.items() if not found["is_replaced"]}
+    for name in sorted(volumes.keys() - current.keys()):
+        reason = "an earlier restore has replaced its cluster" if name in readable else "the volume has no data"
+        print(f"{name}: {volumes[name].get('fault', reason)}.")
+    logs = [
+        survivors.Survivor(name, TypeAdapter(LogEnd).validate_json(json.dumps(found["end"])))
+        for name, found in (current or readable).items()
+    ]
+    if (best := survivors.newest(logs)) is None:
         raise HookFailed("no volume has readable data; restore a backup or the archive instead")
-    if len({found["cluster_id"] for found in logs.values()} - {""}) > 1:
-        clusters = ", ".join(f"{name} has {found['cluster_id']}" for name, found in logs.items())
-        raise HookFailed(f"the volumes belong to different clusters ({clusters}); keep the claims of only one")
-    best = max(logs, key=lambda name: logs[name]["position"])
-    voters = logs[best]["voters"]
-    if absent := [f"node{one}" for one in voters if f"node{one}" not in volumes]:
-        warn(f"these voters have no pod in this release, and are assumed to be lost: {', '.join(absent)}.")
-    # A node that lost its volume may have copied the leader's log since, but the cluster does not count it.
-    left = sum(found["id"] in voters and not found["is_replacement"] for found in logs.values())
-    if left > len(voters) // 2:
-        raise HookFailed(
-            f"recovery is not needed: a majority ({left} of the {len(voters)} voters) still have their data. Cancel"
-            " the restore, and no writes will be lost. If a node has unusable data, delete its claim, and try again"
-        )
+    print(*survivors.describe(best.end, logs), sep="\n")
+    clusters = ", ".join(f"{one.name} has {one.end.cluster_id}" for one in logs)
+    nodes = [stopped_node.StoppedNode(cluster.node(one.end.node), one.end) for one in logs]
+    stopped_node.check_one_cluster(nodes, f"keep the claims of only one ({clusters})")
+    if current:
+        advice = "Cancel the restore, and no writes will be lost. If a node has unusable data, delete its claim"
+        survivors.check_minority(best.end, logs, f"{advice}, and try again")
+    else:
+        warn("only data from before an earlier restore is left, so it lacks all writes of the restored cluster.")
     return best
 
 
@@ -174,10 +194,10 @@ def fetch_backup(wanted: Document, cluster: config.Config, pods: dict[str, Pod])
             time.sleep(1)
     volumes = {name: pod.begin() for name, pod in pods.items()}
     if source == "volumes":
-        best = best_survivor(volumes)
+        best, end = best_survivor(cluster, volumes)
         print(f"Recovering from {best}. Writes after its last entry are lost, even if they were acknowledged.")
-        cluster_id, (_, index) = volumes[best]["cluster_id"], volumes[best]["position"]
-        if cluster.backup.archive and (warning := lineage.compare_survivor(cluster.backup.archive, cluster_id, index)):
+        archive = cluster.backup.archive
+        if archive and (warning := lineage.compare_survivor(archive, end.cluster_id, end.index)):
             warn(warning)
         pods[best].download()
         return ""
@@ -186,41 +206,67 @@ def fetch_backup(wanted: Document, cluster: config.Config, pods: dict[str, Pod])
     if source == "upload":
         return ""
     location = str(cluster.backup.archive if source == "archive" else source)
-    timeline = replay.choose_timeline(open_store(location), until, wanted["timeline"] or None)
+    try:
+        timeline = replay.choose_timeline(open_store(location), until, wanted["timeline"] or None)
+    except NotFound as error:
+        if is_tar_url(location):
+            raise HookFailed(f"{error}. To restore a tar file, set restore.from=upload") from error
+        raise
     replay.write_backup(timeline, until, cluster.storage, BACKUP, on_damaged_base=lambda error: warn(str(error)))
     print(f"Replayed the timeline {timeline.name}.")
     return location
 
 
-def restore_volumes(wanted: Document, cluster: config.Config, records: Records, token: str) -> None:
+def restore_volumes(wanted: Document, cluster: config.Config, records: Records, token: str) -> tuple[str, int]:
+    """Prepare the new data on all volumes, and return the id and the revision of the new cluster."""
     records.update(attempt=records.own["attempt"] + 1, values=wanted)
     pods = {node.name: Pod(node, wanted["id"], records.own["attempt"], token) for node in cluster.nodes}
     source = fetch_backup(wanted, cluster, pods)
-    revision = verify.load(BACKUP).revision
+    manifest = verify.load(BACKUP)
+    revision = manifest.revision
     given = wanted["bumpRevisions"] or None
     bump = lineage.choose_bump([cluster.backup.archive], revision, given, must_agree=False, warn=warn, source=source)
     # The clusters of earlier restores have used revisions too, even if they were never archived.
     earlier = max(record.get("revision", 0) for record in records.all.values())
     bump = max(bump, earlier + (given or REVISIONS_BUMP) - revision)
+    for pod in pods.values():
+        pod.make_room(manifest.total_bytes)
     print(f"Copying revision {revision} to {', '.join(pods)}.")
     with ThreadPoolExecutor(len(pods)) as threads:
-        output, *_ = threads.map(lambda pod: pod.restore(bump, keep_tokens=wanted["keepTokens"]), pods.values())
-    records.update(state="committed", revision=revision + bump)
+        first, *others = threads.map(lambda pod: pod.restore(bump, keep_tokens=wanted["keepTokens"]), pods.values())
+    if any(other.cluster_id != first.cluster_id for other in others):
+        raise HookFailed("some pods have not received the new configuration yet; run the restore again")
     shutil.rmtree(BACKUP)
-    # The chart starts the nodes and creates its tokens itself. If those were all the tokens, their heading goes too.
-    lines = [line for line in output.splitlines() if not line.startswith(("Restored ", "  vaultdb token create helm-"))]
-    print("\n".join(lines[:-1] if lines[-1].endswith(":") else lines))
-    print(f"All volumes are restored, and the nodes are starting. The next revision is {revision + bump + 1}.")
+    print(*filter(None, [describe_backup(manifest, first.keys), first.notice]), sep="\n")
+    if first.warning:
+        warn(first.warning)
+    return first.cluster_id, revision + bump
+
+
+def finish(release: Release, record: Document) -> None:
+    checks.check_restored_volumes(release, record)
+    cluster = hooks.connect(release)
+    cluster_id, revision = cluster.position()
+    if revision < record["revision"] or cluster_id != record.get("cluster_id", cluster_id):
+        raise Unrecoverable(
+            f"the running cluster ({cluster_id}, at revision {revision}) does not have the restored data, which begins"
+            f" at revision {record['revision']}; {checks.RESTORE_AGAIN}"
+        )
+    cluster.finish()
 
 
 def run(release: Release) -> None:
     records = Records(release)
+    if records.own["state"] == "finished":
+        print(f"The restore {release.restore['id']} has already run, and is not repeated; {checks.RESTORE_AGAIN}.")
+        return
     if records.own["state"] == "copying":
         token = hooks.fetch_keys(release, may_create=False)["token"].decode().strip() if release.secure else ""
-        restore_volumes(release.restore, config.load(hooks.CONFIG), records, token)
-    if records.own["state"] == "committed":
-        hooks.after(dataclasses.replace(release, restore={}, timeout_s=POD_WAIT_S))
-        records.update(state="finished")
+        cluster_id, revision = restore_volumes(release.restore, config.load(hooks.CONFIG), records, token)
+        records.commit(cluster_id, revision)
+        print(f"All volumes have the data, and the nodes are starting. The next revision is {revision + 1}.")
+    retry(lambda: finish(release, records.own), POD_WAIT_S)
+    Records(release).update(state="finished")  # `Cluster.finish` may have added the cluster's id.
     print(f"The restore {release.restore['id']} is finished.")
 
 
@@ -243,6 +289,8 @@ def upload(release: Release) -> None:
 
 def main() -> None:
     os.umask(0o077)
+    os.environ["TZ"] = "UTC"  # `extraEnv` must not change the meaning of `restore.at`.
+    time.tzset()
     signal.signal(signal.SIGTERM, lambda *_: os._exit(1))  # The first process of a container has no default handler.
     try:
         {"run": run, "upload": upload}[sys.argv[1]](Release(**json.loads(os.environ["RELEASE"])))

@@ -25,8 +25,9 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch, delete]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-monitor], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-config, {{ $name }}-restores], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-config], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-restores], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [get, patch]}
   {{- if .Values.secure }}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}  # Kubernetes cannot restrict this right by name.

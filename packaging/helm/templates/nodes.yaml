@@ -111,6 +111,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaultdb}
             - {name: configuration, mountPath: /etc/vaultdb}
+            - {name: restores, mountPath: /etc/vaultdb/restores}
             {{- if .Values.secure }}
             - {name: keys, mountPath: /etc/vaultdb/keys, readOnly: true}
             {{- end }}
@@ -157,9 +158,7 @@ spec:
       volumes:
         - {name: configuration, configMap: {name: {{ $name }}-config}}
         - {name: tmp, emptyDir: {}}
-        {{- if (.Values.restore).id }}
         - {name: restores, configMap: {name: {{ $name }}-restores, optional: true}}
-        {{- end }}
         - {name: namespace, downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}}
         {{- if .Values.secure }}
         - {name: keys, emptyDir: {medium: Memory}}

@@ -20,8 +20,9 @@ def get(*arguments: str) -> Any:
     return json.loads(subprocess.check_output(["kubectl", "get", *arguments, "-o", "json"], stdin=subprocess.DEVNULL))
 
 
-def container_file(directory: str, job: str, suffix: str) -> Path:
-    (pod,) = get("pods", "-l", f"job-name={job.partition('/')[2]}")["items"]
+def container_file(directory: str, target: str, suffix: str) -> Path:
+    kind, _, name = target.partition("/")
+    (pod,) = [get(target)] if kind == "pod" else get("pods", "-l", f"job-name={name}")["items"]
     names = pod["metadata"]["namespace"], pod["metadata"]["name"], pod["spec"]["containers"][0]["name"]
     return Path(directory, "containers", ".".join((*names, suffix)))
 
@@ -42,8 +43,8 @@ def forward(address: str, port: int) -> None:
 
 def main(directory: str, pid: str, *arguments: str) -> None:
     match arguments:
-        case ["exec", "-i", job, "--", *command]:
-            enter = json.loads(container_file(directory, job, "exec").read_text())
+        case ["exec", "-i", target, "--", *command] | ["exec", target, "--", *command]:
+            enter = json.loads(container_file(directory, target, "exec").read_text())
             namespaces = [f"--target={pid}", "--mount", f"--pid=/proc/{pid}/ns/pid_for_children"]
             os.execvp("nsenter", ["nsenter", *namespaces, *enter, *command])
         case ["logs", job]:
