@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from tests.kv.node import Node, by_key
@@ -75,3 +77,12 @@ def test_the_pages_of_an_overdue_collection_are_removed() -> None:
     node.do(ADD, at=100)
     node.entry(at=200)
     assert (node.value(b"k"), pages_of(node)) == (b"5", 0)
+
+
+@pytest.mark.parametrize("version", [9, NEWEST.commands])
+def test_writes_do_not_search_the_index_while_no_key_is_overdue(version: int) -> None:
+    node, keys = Node(in_use=NEWEST._replace(commands=version)), [b"a", b"b", b"c"]
+    node.do(c.put([(key, b"") for key in keys], ttl_ms=100))
+    with patch.object(node.store, "rows_in", wraps=node.store.rows_in) as search:
+        node.entry(*enumerate(c.txn([], [c.op_expire(key, 200)]) for key in keys))
+    assert search.call_count == 0

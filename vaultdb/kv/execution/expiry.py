@@ -110,8 +110,12 @@ class Expirer:
 
     def may_have_overdue_keys(self) -> bool:
         """Return whether `expire_overdue` is needed. It changes nothing otherwise, so replicas may differ in this."""
-        is_late = 0 < self._deadlines.next_due_ms <= self._state.clock_ms or self._deadlines.has(rows.HOLDS)
-        return is_late and self._state.in_use.commands >= COMMANDS_WITH_EXPIRY_ON_USE
+        deadlines, is_active = self._deadlines, self._state.in_use.commands >= COMMANDS_WITH_EXPIRY_ON_USE
+        # `next_due_ms` comes last, because it searches the index whenever an earliest deadline has been removed.
+        return is_active and (
+            deadlines.has(rows.HOLDS)
+            or (deadlines.may_be_due(rows.DATA) and 0 < deadlines.next_due_ms <= self._state.clock_ms)
+        )
 
     def keys_used(self, command: RawArray) -> list[bytes]:
         """Return the keys on which a write depends. Staging pages is no write, but a comparison may stand for one."""

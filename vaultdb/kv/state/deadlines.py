@@ -58,6 +58,10 @@ class DeadlineIndex:
     def has(self, kind: bytes) -> bool:
         return kind in self._first_rows
 
+    def may_be_due(self, kind: bytes) -> bool:
+        """Return whether a deadline of this kind may have passed, without searching the index."""
+        return kind in self._first_rows and _deadline_ms(self._first_rows[kind]) <= self._state.clock_ms
+
     def add(self, kind: bytes, deadline_ms: int, name: bytes, note: bytes = b"") -> None:
         """Add a deadline. `note` is stored with it, and returned in its DeadlineEntry."""
         row = rows.expiry(kind, deadline_ms, name)
@@ -77,7 +81,7 @@ class DeadlineIndex:
         clock_ms = self._state.clock_ms
         found: list[DeadlineEntry] = []
         for kind in kinds:
-            if kind in self._first_rows and _deadline_ms(self._first_rows[kind]) <= clock_ms:
+            if self.may_be_due(kind):
                 found += self._first(kind, limit, clock_ms)
         found.sort()
         return found[:limit]
