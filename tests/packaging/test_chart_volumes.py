@@ -301,3 +301,12 @@ def test_a_committed_restore_cannot_be_cancelled_even_without_a_stateful_set(scr
 )
 def test_an_impossible_restore_is_refused(restore: dict[str, Any], reason: str) -> None:
     assert reason in helm("template", "vaultdb", values={"restore": restore}).stderr
+
+
+@pytest.mark.parametrize(("present", "index"), [(OURS, 99), (OTHER, 5)])
+def test_a_copy_that_an_earlier_chart_has_left_does_not_replace_newer_data(script, tmp_path, present, index):
+    create_data(tmp_path / "restore/monday/1/data", 2)
+    create_data(tmp_path, 2, present, index=99)
+    record(tmp_path)
+    assert starts(script, OURS, "voter")
+    assert script("check-volume").end_of(tmp_path / "node2").index == index

@@ -92,6 +92,8 @@ def move_aside(name: str, suffix: str) -> Path:
 def put_in_place(name: str, restore: dict[str, Any]) -> None:
     """Switch to the data that `restore` has prepared on this volume, if there is any."""
     if restore and (new := DATA / "restore" / restore["id"] / str(restore["attempt"]) / "data" / name).exists():
+        if "volumes" not in restore and cluster_of(DATA / name) == cluster_of(new):
+            return  # Under chart 0.7.0, a pod that had missed the switch could join the cluster, and keep this copy.
         (DATA / f"{name}.rebuild.json").unlink(missing_ok=True)
         if (DATA / name).exists():
             aside = move_aside(name, "old")
