@@ -163,9 +163,8 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
         if reads_decimal_text(codec):
             # Every number sorts between "*" and ":", and the server stops at the first comparison that is false.
             guards = [Comparison(name, what, ">", b"*"), Comparison(name, what, "<", b":")]
-            numeric = comparison._replace(
-                what="number", operand=str(operand.value if isinstance(operand, Enum) else operand)
-            )
+            operand = operand.value if isinstance(operand, Enum) else operand
+            numeric = comparison._replace(what="number", operand=str(operand))
             return [*guards, numeric] if relation == "=" and codec is not DECIMAL else [numeric]
         if is_ordering and not preserves_order(codec):
             raise BadRequest(
