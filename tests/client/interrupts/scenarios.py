@@ -120,7 +120,8 @@ async def opening_a_watch(trial, client, key):
 async def watching(trial, client, key):
     seen = []
     async with client.watch(key) as events:
-        await append_numbers(client, key)
+        for number in NUMBERS:  # The event loop does not run meanwhile, so the reader has to wait.
+            trial.other.append(key, number)
         with trial:
             while len(seen) < len(NUMBERS):
                 seen += (await anext(events)).changes.values()
@@ -136,7 +137,8 @@ def consumption(operations, is_live):
         async with client.consume(key, "risk", ttl_s=TTL_S) as consumer:
             if is_live:
                 await consumer.poll(wait_s=0)
-            await append_numbers(client, key)
+            for number in NUMBERS:
+                trial.other.append(key, number)
             seen = []
             with trial:
                 seen += [await anext(consumer)]
