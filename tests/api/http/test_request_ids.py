@@ -136,10 +136,11 @@ def slow_ones(lines: list[Any]) -> list[dict[str, Any]]:
 
 @pytest.mark.sources
 def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Clock) -> None:
-    """Planted bugs: time is attributed to the wrong stage; the key or the value appears in the log."""
+    """Planted bugs: time is attributed to the wrong stage or request; the key or the value appears in the log."""
 
     @scripted
     async def scenario(node: ScriptedNode) -> None:
+        stages.CURRENT_TIMER.set(other := stages.StageTimer())
         with conversation_with(node.gateway, slow_ms=1_000) as conversation, capture_logs() as lines:
             for name, consensus_ms in ((b"quick", 699), (b"slow", 700), (b"", 700)):
                 request = PUT.replace(b"/key/a", b"/key/secret").replace(b"\r\n\r\nv", b"\r\n\r\ns")
@@ -158,6 +159,7 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
         assert (first["route"], first["request_id"], first["status"]) == ("PUT /key/<key>", "slow", 200)
         assert (first["ms"], first["api_ms"], first["consensus_ms"], first["storage_ms"]) == (1_000, 100, 700, 200)
         assert second["request_id"] is None
+        assert not any(other.spent_ns)
 
     scenario()
 

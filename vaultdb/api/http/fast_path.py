@@ -18,7 +18,7 @@ from pydantic_core import PydanticSerializationError
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.gateway.stages import RUN_STAGES, StageTimer
+from vaultdb.api.gateway.stages import CURRENT_TIMER, RUN_STAGES, StageTimer
 from vaultdb.api.http import access
 from vaultdb.api.http.blueprints import keys
 from vaultdb.api.http.handler import HttpHandler
@@ -204,6 +204,7 @@ class FastPathHandler(HttpHandler):
 
     def _put(self, request: HttpRequest, node: Node, command: Command, queued: bool) -> None:
         request.connection.load.write_requests += 1
+        CURRENT_TIMER.set(None)  # A pipelined put may start in a context that still has the timer of another request.
         node.propose((command,), partial(self._on_put_done, request, command, queued, monotonic_ns()), queued=queued)
 
     def _on_put_done(
