@@ -14,6 +14,7 @@ from vaultdb.client.admin import ClusterAdmin
 
 PAGES = python_reference.pages("")
 TEXT = "".join(PAGES.values())
+SECTIONS = dict(re.findall(r"^## `(\w+)`\n(.*?)(?=^##? |\Z)", TEXT, re.MULTILINE | re.DOTALL))
 PUBLIC = {name: getattr(module, name) for module in (client, testing) for name in module.__all__}
 CLASSES = [*filter(inspect.isclass, PUBLIC.values()), ClusterAdmin, errors.VaultError]
 ERRORS = [one for one in vars(errors).values() if inspect.isclass(one) and issubclass(one, Exception)]
@@ -28,15 +29,39 @@ def public_methods() -> Iterator[tuple[str, Callable[..., object]]]:
                 yield f"{owner.__name__}.{name}", method
 
 
+def is_described(owner: str, member: str) -> bool:
+    """Return whether the section of a class describes a member, or refers to a class whose section does."""
+    section = SECTIONS[owner]
+    if f"### `{owner}.{member}`" in section or f"- `{member}: " in section:
+        return True
+    return any(is_described(other, member) for other in re.findall(r"(?:See|inherits from) \[`(\w+)`", section))
+
+
 def test_every_public_name_is_described() -> None:
-    headings = set(re.findall(r"^#+ `(.*)`$", TEXT, re.MULTILINE))
-    assert {*PUBLIC, *dict(public_methods())} - headings == set()
+    assert PUBLIC.keys() - SECTIONS.keys() == set()
+    assert [name for name, _ in public_methods() if not is_described(*name.split("."))] == []
     assert [error for error in ERRORS if f"`{error.__name__}`" not in PAGES["docs/reference/errors.md"]] == []
 
 
 def test_an_entry_has_its_signature_and_docstring() -> None:
-    signature = "def get(self, key: str, *, read: Read | None = None) -> V | None"
+    signature = "def get(key: str, *, read: Read | None = None) -> V | None"
     assert f"### `Client.get`\n\n```pyi\n{signature}\n```\n\n{inspect.getdoc(client.Client.get)}\n" in TEXT
+
+
+def test_the_asyncio_page_says_how_to_call_each_method() -> None:
+    usage = re.search(r"Await (.*?)\.\sUse (.*?)\sin\s", SECTIONS["AsyncClient"], re.DOTALL)
+    assert usage is not None
+    awaited, contexts = (set(re.findall(r"`(\w+)`", names)) for names in usage.groups())
+    assert awaited >= {"get", "put", "increment", "close"}
+    assert contexts >= {"mirror", "lock"}
+    assert awaited.isdisjoint({"scan", "watch", "using", *contexts})
+
+
+def test_the_asyncio_page_has_only_the_differences() -> None:
+    page = PAGES["docs/reference/async-client.md"]
+    assert re.findall(r"^### `(.*)`$", page, re.MULTILINE) == ["AsyncClient.transact", "AsyncTransaction.scan"]
+    assert "- `mirror`. `on_change` is called in the event loop." in page
+    assert "Return the value of a key" not in page
 
 
 def test_every_signature_is_valid_python() -> None:
@@ -45,14 +70,13 @@ def test_every_signature_is_valid_python() -> None:
 
 
 def test_attributes_are_listed_wherever_they_are_defined() -> None:
-    sections = dict(re.findall(r"^## `(\w+)`\n(.*?)(?=^#)", TEXT, re.MULTILINE | re.DOTALL))
-    assert "- `revision: int`" in sections["Event"], "a field of a private base class"
-    assert "- `written`. " in sections["Feed"], "an attribute that `__init__` sets, with its docstring"
+    assert "- `revision: int`" in SECTIONS["Event"], "a field of a private base class"
+    assert "- `written`. " in SECTIONS["Feed"], "an attribute that `__init__` sets, with its docstring"
 
 
 def test_only_public_constructors_are_shown() -> None:
     shown = set(re.findall(r"`(\w+)\.__init__`", TEXT))
-    assert shown >= {"Client", "AsyncClient", "Key", "ClusterAdmin", "MemoryNode"}
+    assert shown >= {"Client", "Key", "ClusterAdmin", "MemoryNode"}
     assert shown.isdisjoint({"Lock", "Feed"})
 
 
