@@ -1,6 +1,8 @@
-"""A Flask service that books each order once. See docs/developing/recipes.md.
+"""A Flask service that books each order once. See docs/developing/client.md.
 
-Start it with one of these commands. It uses the nodes in VAULTDB_NODES, or else those of this machine.
+Start the cluster first, because the service reads its position limit from the key `desk/limit` when it starts. It uses
+the nodes in VAULTDB_NODES, or else those of this machine. In the activated .venv, install a server with
+`pip install uwsgi` or `pip install 'gunicorn[gevent]'`, and run one of these commands:
 
     flask --app examples.order_service run --port 8000
     uwsgi --http-socket 127.0.0.1:8000 --processes 4 --module examples.order_service:app
@@ -27,7 +29,7 @@ Reply = tuple[dict[str, Any], int]
 
 app = Flask(__name__)
 # One client serves all threads and greenlets. Each worker that the server forks opens its own connections.
-client = Client(codec=JSON)
+client = Client(codec=JSON, timeout_s=20)  # gunicorn kills a worker after 30 s.
 LIMIT = client.get_many(["desk/limit"]).get("desk/limit", 1_000_000)
 """The largest long or short position in a symbol. It is read once, when the service starts."""
 
