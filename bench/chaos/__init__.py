@@ -11,5 +11,6 @@ transports/           HTTP, the native port with and without Sentinel, and the P
 record, analysis      record the history, and pass it to bench.checkers
 progress              checks that the cluster serves whenever a majority is healthy
 page_owners           checks that the pages of collections exist and have owners
+presets/              runs that concentrate on one feature, such as `python -m bench tape`
 controls              planted bugs, which prove that the checkers detect violations
 """

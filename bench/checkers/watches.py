@@ -277,11 +277,6 @@ def violations(trace: WatchTrace) -> list[ConsistencyViolation]:
     return reported
 
 
-def violation_messages(trace: WatchTrace) -> list[str]:
-    """Returns the messages of the violations, without their timelines."""
-    return [violation.message for violation in violations(trace)]
-
-
 def _spans(trace: WatchTrace, wrong: WatchFrame | None) -> list[TimelineSpan]:
     """Returns the timeline spans for the offending watch event and the events before it. Each span lasts as long as the
     watcher waited for its event.

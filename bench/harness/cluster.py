@@ -277,21 +277,13 @@ class LocalCluster(Cluster):
         """Restart the node, and return once it serves."""
         self._launch_and_wait([node], "restart", f"node{node}")
 
-    def kill_leaders(self, turns: Iterable[str | None]) -> int:
-        """Kill the leader each time that `turns` yields, and return the number of kills once all nodes are up again.
-
-        `turns` yields the name of the process to kill, or None for the whole node, which is restarted once it has a
-        successor.
-        """
-        kills = 0
-        for process in turns:
-            leader = self.leader()
-            kill_now(self.pids(leader), process)
-            kills += 1
-            self.leader(but=None if process else leader, among=[node for node in range(self.nodes) if node != leader])
-            if process is None:
-                self.restart(leader)
-        return kills
+    def kill_leader(self, process: str | None = None) -> None:
+        """Kill one process of the leader, or else the whole node, which is restarted once it has a successor."""
+        leader = self.leader()
+        kill_now(self.pids(leader), process)
+        self.leader(but=None if process else leader, among=[node for node in range(self.nodes) if node != leader])
+        if process is None:
+            self.restart(leader)
 
     def _launch_and_wait(self, nodes: Sequence[int], *arguments: str) -> None:
         """Run a launcher command that starts `nodes`, and wait until they serve.

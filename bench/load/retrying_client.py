@@ -16,23 +16,15 @@ _BETWEEN_TRIES_S = 0.01
 HeaderList = tuple[tuple[str, str], ...]
 
 
-def _to_port(port: int, timeout_s: float) -> Connection:
-    return Connection("127.0.0.1", port, timeout_s=timeout_s)
-
-
 class RetryingClient:
     """An HTTP client that sends one request at a time, and retries it. Every request must be safe to repeat."""
 
-    def __init__(
-        self, targets: Sequence[int], first: int = 0, *, connect: Callable[[int, float], Connection] = _to_port
-    ) -> None:
-        """`targets` are loopback ports, or other numbers that `connect` accepts. `first` is the index to start with."""
+    def __init__(self, targets: Sequence[int], *, connect: Callable[[int, float], Connection]) -> None:
+        """`targets` are the nodes, and `connect` takes one of them and a timeout."""
         self._targets = targets
         self._connect = connect
-        self._cursor = first
+        self._cursor = 0
         self._connections: dict[int, Connection] = {}
-        self.retried = 0
-        """The number of retries after an attempt of unknown outcome."""
 
     async def request(self, method: str, path: str, body: bytes = b"", headers: HeaderList = ()) -> Response:
         """Return the first answer that is neither 429 nor 5xx. Raises Unavailable if there is none."""
@@ -41,15 +33,11 @@ class RetryingClient:
         while ms_until(deadline_ns) > 0:
             try:
                 response = await self._connection().request(method, path, body, headers)
-            except Unavailable as error:
+            except (Unavailable, Unknown) as error:
                 last = str(error)
-            except Unknown as error:
-                last = str(error)
-                self.retried += 1
             else:
                 if response.status != 429 and response.status < 500:
                     return response
-                self.retried += response.status == 504
                 last = f"{response.status} {response.body[:200].decode(errors='replace')}"
             self._cursor += 1
             await asyncio.sleep(_BETWEEN_TRIES_S)

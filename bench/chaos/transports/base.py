@@ -87,6 +87,10 @@ def parse_error(document: Mapping[str, Any]) -> VaultError:
     return error
 
 
+def may_retry(error: VaultError) -> bool:
+    return isinstance(error, Unknown) or error.code in _TRANSIENT_CODES
+
+
 def to_text(value: bytes) -> str:
     """Returns the value as text, or in base64 if it is not UTF-8, as HTTP does."""
     try:
@@ -173,7 +177,7 @@ class DirectTransport(OpTransport):
         because the earlier attempt may have executed that operation.
         """
         for error in self.batch_errors(reply):
-            if isinstance(error, Unknown) or error.code in _TRANSIENT_CODES:
+            if may_retry(error):
                 raise error
 
     @abstractmethod

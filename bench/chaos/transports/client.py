@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import REQUEST_TIMEOUT_S, OpResult, OpTransport, SendableOp, to_text
+from bench.harness.cluster import TIMEOUT_MS
 from vaultdb.client import AsyncClient, Client, Codec, Event, Lock, Mirror
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.blocking import WatchIterator
@@ -34,6 +35,13 @@ class AsyncClientTransport(OpTransport):
 
     async def close(self) -> None:
         await self.client.close()
+
+
+class PatientClientTransport(AsyncClientTransport):
+    """Has an AsyncClient of its own, which gives up only if the cluster hangs."""
+
+    def _make_client(self, nodes: str, token: str) -> AsyncClient[str]:
+        return AsyncClient(nodes, codec=_CODEC, timeout_s=TIMEOUT_MS / 1000, token=token)
 
 
 class ThreadedClientTransport(AsyncClientTransport):

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import itertools
 import json
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Any
 
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import (
@@ -15,10 +18,15 @@ from bench.chaos.transports.base import (
     HttpOpReply,
     OpResult,
     SendableOp,
+    may_retry,
     parse_error,
 )
+from bench.harness.cluster import TIMEOUT_MS
 from vaultdb.client.http import Connection
 from vaultdb.errors import Unavailable, Unknown, VaultError
+
+_RETRY_DELAY_S = 0.01
+_SESSION_TTL_MS = 600_000
 
 
 class HttpOpTransport(DirectTransport):
@@ -72,6 +80,58 @@ class HttpOpTransport(DirectTransport):
     async def close(self) -> None:
         for connection in self._connections.values():
             connection.close()
+
+
+class PatientHttpTransport(HttpOpTransport):
+    """Retries each write until it has a final reply. Raises TimeoutError if the cluster hangs."""
+
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random, *, has_keys: bool = True) -> None:
+        super().__init__(addresses, rng)
+        self._has_keys = has_keys
+        self.replayed = 0
+        """The number of retries that got a stored reply."""
+
+    async def send_with_retries(
+        self, attempt: Callable[[MachineAddress, str | None], Awaitable[Any]], **_: bool
+    ) -> Any:
+        idempotency_key = next(self._idempotency_keys) if self._has_keys else None
+        async with asyncio.timeout(TIMEOUT_MS / 1000):
+            while True:
+                try:
+                    reply = await attempt(self.rng.choice(self.addresses), idempotency_key)
+                    self._check_retried_batch(reply)
+                    self.replayed += reply.headers.get("idempotent-replayed") == "true"
+                    return reply
+                except VaultError as error:
+                    if not may_retry(error):
+                        raise
+                await asyncio.sleep(_RETRY_DELAY_S)
+
+
+class SessionTransport(PatientHttpTransport):
+    """Identifies each write by a sequence number in a session, which several transports share."""
+
+    _session: str
+    _sequences: Iterator[int]
+    _in_flight: set[int]
+
+    @classmethod
+    async def open(cls, addresses: Sequence[MachineAddress], rng: random.Random, count: int) -> list[SessionTransport]:
+        """Returns `count` transports that use one new session."""
+        reply = await PatientHttpTransport(addresses, rng)._send("POST", "/session", {"ttl_ms": _SESSION_TTL_MS})
+        shared = reply.json["session"], itertools.count(1), set[int]()
+        transports = [cls(addresses, rng, has_keys=False) for _ in range(count)]
+        for transport in transports:
+            transport._session, transport._sequences, transport._in_flight = shared
+        return transports
+
+    async def execute(self, request: SendableOp) -> OpResult:
+        self._in_flight.add(sequence := next(self._sequences))
+        headers = {"Vaultdb-Session": f"{self._session}; seq={sequence}; lowest={min(self._in_flight)}"}
+        try:
+            return await request.via_http(functools.partial(self._send, headers=headers))
+        finally:
+            self._in_flight.remove(sequence)
 
 
 class _ConnectTimeoutConnection(Connection):
