@@ -380,7 +380,7 @@ def test_status_reports_since_when_a_peer_is_disconnected(cluster: Cluster) -> N
 
 @pytest.mark.long
 def test_proposals_are_committed_once_despite_lost_frames_and_restarts(cluster: Cluster) -> None:
-    """tests/simulation checks this more thoroughly, but cannot run with compiled modules."""
+    """tests/simulation checks this more thoroughly, but cannot run with a compiled driver."""
     for batch in range(1, 600):
         member = cluster.rng.choice(cluster.members)
         member.propose(batch, queued=batch % 5 == 0)

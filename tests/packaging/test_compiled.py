@@ -38,6 +38,16 @@ COUNTS = [
     "tests/storage/db/test_cache.py::test_what_was_written_or_read_before_touches_no_rocksdb",
 ]
 """The tests that show by a count that a cache or fast path is in use. They must never be left out."""
+RAFT_PROGRAMS = {
+    "tests": "import pytest; assert pytest.main(['-q', '-m', 'not sources', 'tests/raft']) == 0",
+    "simulation": """
+from tests.simulation import plan, runner
+runner.quiet()
+for first in (0, plan.READ_LEASE_SEEDS, plan.LEASE_LENGTH_SEEDS):
+    for seed in range(first + 1, first + 4):
+        runner.run_seed(seed)
+""",
+}
 
 needs_build = pytest.mark.timeout(7200)
 
@@ -83,25 +93,55 @@ def test_the_build_fails_if_the_needed_correction_does_not_apply(tmp_path: Path)
 
 
 @pytest.fixture(scope="module")
-def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The C code is built without optimization, which would take most of the time and test only the C compiler."""
+def compiler(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """A C compiler without optimization, which would take most of the time and test only the compiler."""
     if shutil.which("cc") is None or not Path(sysconfig.get_path("include"), "Python.h").exists():
         pytest.skip("NOT TESTED: needs gcc and Python's headers")
-    directory = tmp_path_factory.mktemp("compiled")
-    copy, compiler = directory / "compiled", directory / "cc"
-    compiler.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
-    compiler.chmod(0o755)
-    subprocess.run([sys.executable, SCRIPT, copy], env={**os.environ, "CC": str(compiler)}, check=True)
+    script = tmp_path_factory.mktemp("compiler") / "cc"
+    script.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
+    script.chmod(0o755)
+    return str(script)
+
+
+@pytest.fixture(scope="module")
+def build(tmp_path_factory: pytest.TempPathFactory, compiler: str) -> Path:
+    copy = tmp_path_factory.mktemp("compiled") / "compiled"
+    subprocess.run([sys.executable, SCRIPT, copy], env={**os.environ, "CC": compiler}, check=True)
     assert re.search(r" \(([0-9a-f]{7,}(-dirty)?, )?compiled\)$", run_in(copy, "launcher.py", "--version"))
     return copy
 
 
-def run_in(directory: Path, *arguments: str) -> str:
+@pytest.fixture(scope="module")
+def raft_build(tmp_path_factory: pytest.TempPathFactory, compiler: str) -> Path:
+    """A copy of the checkout in which only `raft` is compiled, which is quick enough for CI."""
+    copy = tmp_path_factory.mktemp("raft") / "compiled"
+    shutil.copytree(PROJECT, copy, ignore=runpy.run_path(str(SCRIPT))["_ignored"], symlinks=True)
+    (copy / SCRIPT.relative_to(PROJECT)).write_text(SCRIPT.read_text() + 'COMPILED = ("raft",)\n')
+    run_in(copy, "setup.py", "--quiet", "build_ext", "--inplace", VAULTDB_COMPILED="1", CC=compiler)
+    return copy
+
+
+def run_in(directory: Path, *arguments: str, **variables: str) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    environment |= nested_run_variables()
+    environment |= nested_run_variables() | variables
     done = subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-8_000:]
     return done.stdout
+
+
+@pytest.mark.long
+@pytest.mark.ci
+@needs_build
+@pytest.mark.parametrize("program", RAFT_PROGRAMS)
+def test_compiled_raft_passes(raft_build: Path, program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process then lists its modules, which shows that it has run the compiled ones and not their sources."""
+    listing = "import sys\nfor module in [*sys.modules.values()]: print(getattr(module, '__file__', ''))"
+    loaded = run_in(raft_build, "-c", f"{RAFT_PROGRAMS[program]}\n{listing}").splitlines()
+    monkeypatch.chdir(PROJECT)
+    sources = [path for path in runpy.run_path(str(SCRIPT))["modules"]() if path.startswith("vaultdb/raft/")]
+    assert sources
+    for path in sources:
+        assert str((raft_build / path).with_suffix(sysconfig.get_config_var("EXT_SUFFIX"))) in loaded
 
 
 @pytest.mark.system

@@ -29,6 +29,7 @@ from vaultdb.consensus.process import first_membership, raft_config
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.consensus.timers import Ticker
 from vaultdb.raft.messages import InstallSnapshot, NodeId
+from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
@@ -138,8 +139,8 @@ class Member:
         self.api = self._start_api()
         self.snapshots = Snapshots(self.cluster.transfers, self)
         config = self.cluster.limited(raft_config(node))
-        self.raft = ObservedRaft(config, self.log.restored, self.log, random.Random(rng.getrandbits(64)))
-        self.raft.watch(self.world, self.cluster.checks)
+        core = RaftNode(config, self.log.restored, self.log, random.Random(rng.getrandbits(64)))
+        self.raft = ObservedRaft(core, self.world, self.cluster.checks)
         self._queued_writes = QueuedWriteChecker(self, self.api)
         self.driver = Driver(
             node,

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from tests.simulation.checkers import Checks, log_of
 from tests.simulation.world import World
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Ready
 
 
-class ObservedRaft(RaftNode):
-    """A RaftNode that reports its Readys and read requests to the checkers."""
+class ObservedRaft:
+    """Wraps a RaftNode, and reports its Readys and read requests to the checkers.
 
-    def watch(self, world: World, checks: Checks) -> None:
-        """Attach the checkers. This must be called before any other method."""
+    It is not a subclass, because a compiled class does not allow one.
+    """
+
+    def __init__(self, core: RaftNode, world: World, checks: Checks) -> None:
+        self._core = core
         self._world = world
         self._checks = checks
         self.time_was_read()
@@ -28,7 +33,7 @@ class ObservedRaft(RaftNode):
         checks, rounds = self._checks, self._protocol.rounds
         if rounds is not None and rounds.is_waiting and self.has_lease:
             checks.reads.by_lease += 1
-        ready = super().ready()
+        ready = self._core.ready()
         self._world.note((self.id, ready))
         checks.elections.on_ready(self.id, ready)
         checks.matching.on_ready(self.id, log_of(self), ready)
@@ -39,4 +44,10 @@ class ObservedRaft(RaftNode):
 
     def request_read(self, context: int) -> None:
         self._checks.reads.on_read_requested(self.id, context, self._committed)
-        super().request_read(context)
+        self._core.request_read(context)
+
+
+# With `__getattr__` instead of these properties, every attribute lookup would be slower.
+for _name in {*dir(RaftNode), "_log", "_protocol", "_given_vote", "_given_soft"}.difference(dir(ObservedRaft)):
+    if not _name.startswith("__"):
+        setattr(ObservedRaft, _name, property(attrgetter(f"_core.{_name}")))

@@ -33,7 +33,7 @@ from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
 from vaultdb.consensus.status import consensus_status
 
-pytestmark = pytest.mark.sources  # The simulation subclasses RaftNode.
+pytestmark = pytest.mark.sources  # The simulation wraps RaftNode, which a compiled driver would refuse.
 
 
 @pytest.fixture(autouse=True)
