@@ -1,4 +1,6 @@
-"""Until the switch to version 10 of the commands, nodes of release 0.7.0 and new ones defer expiry in the same way."""
+"""A cluster of release 0.7.0 is upgraded under load. Until it switches to version 10 of the commands, old and new nodes
+defer expiry in the same way, and each node can go back.
+"""
 
 import asyncio
 import random
@@ -13,8 +15,11 @@ from bench.chaos.workload.expiring import ExpiringCounters
 from bench.harness.cluster import ROOT
 from tests.processes import PATIENCE_S
 from tests.released import state
+from tests.released.clients import COUNTERS, booking
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
+from tests.released.test_version_8 import Queues, upgraded_under_load
+from tests.released.test_version_9 import check_subscription
 from vaultdb.errors import Unavailable, Unknown
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
@@ -46,3 +51,20 @@ def test_old_and_new_nodes_agree_about_writes_to_overdue_keys():
         state.upgrade(cluster)
         assert asyncio.run(lost_increments(cluster, 2)) == []
         cluster.digests()
+
+
+@pytest.mark.release
+def test_clients_of_both_releases_get_no_error_during_an_upgrade_and_a_downgrade(tmp_path):
+    older, numbers = check_out(HERE / "a2607f0e"), []
+    with MixedNodes(3, older) as cluster:
+        with (
+            booking(cluster, older, numbers) as old_client,
+            booking(cluster, ROOT, numbers) as new_client,
+            upgraded_under_load(
+                Queues(cluster), older, tmp_path / "archive", check_subscription, old_client, new_client
+            ),
+        ):
+            check_subscription(cluster, 0)
+        assert sorted(numbers) == [*range(1, len(numbers) + 1)]
+        for key in COUNTERS:
+            assert int(cluster.get(0, key)) == len(numbers), key
