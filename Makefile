@@ -30,6 +30,8 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist l
 test: $(VENV)/dev.stamp ## run the quick tests, including real clusters
 	$(PYTEST) -m "not long"
 
+# ROTATION=<commit> selects the seeds and planted bugs of that commit; see tests/rotation.py.
+ROTATION ?=
 test-long: tools ## run the long tests of real clusters, security, the browser and earlier releases (root)
 	$(PYTEST) -m "long and not release"
 
@@ -51,6 +53,10 @@ RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx hapro
   curl:curl
 tools: $(VENV)/typescript/stamp $(VENV)/servers/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
+	@test -x $(VENV)/helm/bin/helm \
+	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/helm --channel conda-forge kubernetes-helm=4 \
+	  || command -v helm >/dev/null \
+	  || echo "MISSING, so the Helm chart will NOT be tested: Helm, or micromamba to install it"
 
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
 release-tools: tools $(foreach name,extensions libraries lowest lowest-client software redis-py,$(VENV)/$(name)/stamp)
@@ -61,10 +67,10 @@ release-tools: tools $(foreach name,extensions libraries lowest lowest-client so
 	@command -v weed >/dev/null || test -x $(VENV)/seaweedfs/bin/weed \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/seaweedfs --channel conda-forge seaweedfs=4.18 \
 	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
-	@test -x $(VENV)/kubernetes/bin/helm \
+	@test -x $(VENV)/kubernetes/bin/kube-apiserver \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/kubernetes --channel conda-forge \
-	    kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd \
-	  || echo "MISSING, so the Helm chart will NOT be tested: Kubernetes and Helm, or micromamba to install them"
+	    kubernetes-server=1.34 kubernetes-client=1.34 etcd \
+	  || echo "MISSING, so the Helm chart will NOT be run: Kubernetes, or micromamba to install it"
 
 # Further environments for the website, third-party libraries, and the lowest versions that our packages allow.
 $(VENV)/%/stamp: requirements/%.lock $(VENV)/dev.stamp

@@ -3,7 +3,7 @@
 - Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
   starting a cluster of its own does. `make test` runs all the others. `_RELEASE_TESTS` lists the long tests that only
   `make test-release` runs, unless they have the marker `ci`. A case that only repeats a long one, with another
-  seed or transport, may get the marker `release` too.
+  seed or transport, may get the marker `release` too, or let the commit decide with `rotating` (rotation.py).
 - Mark the parameters that only repeat a check, such as seeds, with `repeats` (repetitions.py). If a test repeats in a
   loop, multiply the count by the fixture `effort`. `make test` then runs a part, and `make test-long` the full amount.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
@@ -41,6 +41,7 @@ from xdist.scheduler import LoadFileScheduling
 from tests import fork_server, time_slices
 from tests.released.releases import RELEASES
 from tests.repetitions import repetitions
+from tests.rotation import pin_rotation
 from vaultdb.config import LoggingSettings, load
 from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
@@ -112,6 +113,17 @@ def pytest_configure() -> None:
     for number in (signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart() -> None:
+    """Determine the rotating cases before the workers start."""
+    pin_rotation()
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if "release" in config.option.markexpr:
+        terminalreporter.write_line(f"To select the same cases again, set ROTATION={pin_rotation()}")
 
 
 @pytest.hookimpl(wrapper=True)

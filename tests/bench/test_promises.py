@@ -21,6 +21,7 @@ from bench.perf.ycsb.rows import FIXED, HTTP_STEADY
 from bench.promises import faults, main, report, speed
 from bench.promises.report import Machine, MissingTool, Result, Violation
 from tests.bench.promise_bugs import BUGS
+from tests.rotation import rotating
 
 
 @pytest.mark.parametrize(
@@ -113,8 +114,9 @@ def shortened(name: str, monkeypatch: pytest.MonkeyPatch) -> main.Check:
 
 @pytest.mark.long
 @pytest.mark.system
-@pytest.mark.parametrize("name", ["speed", "failover", "prevote", "availability"])
+@pytest.mark.parametrize("name", ["speed", *rotating(["failover", "prevote", "availability"])])
 def test_a_shortened_check_measures_all_its_rows(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The check of speed waits for a release, because it occupies all cores."""
     for row in main.run(shortened(name, monkeypatch)):
         assert row.verdict in ("met", "missed"), row
         assert "invalid" not in row.result

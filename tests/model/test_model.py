@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 
 from tests.model.run import NAMES, run
+from tests.rotation import rotating
 
 
 def test_a_short_run_agrees_with_the_model() -> None:
@@ -32,9 +33,7 @@ def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
     assert [name for name in (*NAMES, "refused") if not counts[name]] == []
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "seed", [5, 151, 251, *(pytest.param(seed, marks=pytest.mark.release) for seed in (6, 7, 8, 51, 52, 201))]
-)
+@pytest.mark.parametrize("seed", [*rotating([5, 6, 7, 8]), *rotating([51, 52, 151]), *rotating([201, 251])])
 def test_longer_runs_agree_too(seed: int) -> None:
+    """The second group of seeds adds collections, and the third adds bitmaps."""
     run(seed, steps=300, without=["large_commit"])

@@ -23,6 +23,8 @@ PROJECT = Path(__file__).parents[2]
 CHART = PROJECT / "packaging" / "helm"
 ROOT_HASH = {"VAULTDB_SECURITY__ROOT_TOKEN_SHA256": "0" * 64}
 
+pytestmark = pytest.mark.ci
+
 
 def helm(*arguments: str, values: dict[str, Any], chart: Path = CHART) -> subprocess.CompletedProcess[str]:
     require("helm")
@@ -177,6 +179,7 @@ def test_the_chart_has_a_copy_of_the_alert_rules_and_no_links() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.release
 @needs_promtool
 def test_missing_pods_raise_alerts_but_a_restart_does_not(tmp_path: Path) -> None:
     rules = render(replicas=3, podMonitor={"enabled": True})["PrometheusRule/vaultdb-pods"]["spec"]

@@ -288,6 +288,7 @@ def test_a_committed_restore_cannot_be_cancelled_even_without_a_stateful_set(scr
 
 
 @pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("restore", "reason"),
     [

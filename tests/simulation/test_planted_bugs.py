@@ -7,12 +7,18 @@ from collections.abc import Iterator
 import pytest
 import structlog
 
+from tests.rotation import rotating
 from tests.simulation.bugs.finding import find
 from tests.simulation.bugs.planting import BUGS, planted
 from tests.simulation.plan import TRANSACTION_SEEDS
 from tests.simulation.runner import quiet
 
-pytestmark = pytest.mark.sources  # The simulation subclasses RaftNode.
+pytestmark = pytest.mark.sources  # The simulation wraps RaftNode.
+
+IN_TRANSACTIONS = [number for number, bug in enumerate(BUGS) if bug.first == TRANSACTION_SEEDS]
+RARE = [number for number, bug in enumerate(BUGS) if bug.seeds > 500 and number not in IN_TRANSACTIONS]
+"""These wait for a release, because the search can take many minutes once a pinned seed no longer finds its bug."""
+OTHERS = [number for number in range(len(BUGS)) if number not in IN_TRANSACTIONS + RARE]
 
 
 @pytest.fixture(autouse=True)
@@ -32,10 +38,8 @@ def test_each_bug_can_be_planted(number: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(
     "number",
-    [
-        pytest.param(number, id=bug.plant.__name__, marks=pytest.mark.ci if bug.first == TRANSACTION_SEEDS else ())
-        for number, bug in enumerate(BUGS)
-    ],
+    [*(pytest.param(number, marks=pytest.mark.ci) for number in IN_TRANSACTIONS), *rotating(OTHERS, count=8), *RARE],
+    ids=lambda number: BUGS[number].plant.__name__,
 )
 def test_the_simulation_finds_each_planted_bug(number: int) -> None:
     """The pinned seed finds the bug immediately. After a change to the code, the search may need more seeds."""

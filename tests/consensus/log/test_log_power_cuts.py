@@ -14,6 +14,7 @@ import pytest
 
 from tests.consensus.log_harness import SMALL_SEGMENT_BYTES, VOTERS, Harness, Image, change, entry, image_of, open_log
 from tests.consensus.power_cuts import PowerCuts, State, restore
+from tests.rotation import rotating
 from vaultdb.consensus.log.files import read_header, segment_path
 from vaultdb.raft.membership import Membership, decode
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
@@ -273,8 +274,9 @@ class History:
     ("seed", "steps"),
     [
         (8, 20),
-        *(pytest.param(seed, 60, marks=pytest.mark.long) for seed in (0, 1, 5)),  # one for each segment size
-        *(pytest.param(seed, 60, marks=[pytest.mark.long, pytest.mark.release]) for seed in (2, 3, 4, 6, 7)),
+        *rotating([1, 2, 3, 4], 60),  # segments of 400 bytes
+        *rotating([0, 7], 60),  # segments of 700 bytes
+        *rotating([5, 6], 60),  # segments of 1,500 bytes
     ],
 )
 def test_a_random_history_with_a_power_cut_at_every_step(

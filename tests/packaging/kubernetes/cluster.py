@@ -17,7 +17,8 @@ import pytest
 from bench.harness.cluster import wait_until
 from tests.packaging.kubernetes.kubelet import PROJECT
 
-PATH = f"{sys.prefix}/kubernetes/bin:{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin"
+_TOOLS = f"{sys.prefix}/helm/bin:{sys.prefix}/kubernetes/bin"
+PATH = f"{_TOOLS}:{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin"
 PATIENCE_S = 600
 _PROGRAMS = (
     "helm",
