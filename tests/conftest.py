@@ -26,6 +26,7 @@ import inspect
 import math
 import multiprocessing
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Generator, Iterator
@@ -66,8 +67,8 @@ _RELEASE_TESTS = (
     *(
         f"tests/system/test_{name}.py"
         for name in (
-            "alerting", "byte_flips", "disk_faults", "exactly_once", "leader_faults", "nemesis", "operations",
-            "power_cut", "process_kills", "redis_lock", "redis_transactions", "two_lost_volumes", "watch_events",
+            "alerting", "byte_flips", "disk_faults", "leader_faults", "nemesis", "operations", "power_cut",
+            "process_kills", "two_lost_volumes",
         )
     ),
 )  # fmt: skip
@@ -91,6 +92,7 @@ _WAITING_SHARE = 0.8
 """The files that wait for real processes are spread over this first part of the queue."""
 _SHARING_FOLDERS = ("tests/api/resp/", "tests/client/")
 _QUICK_EFFORT = 0.2
+_LONG_FILE = re.compile(rb"\npytestmark = \[?\s*(pytest\.mark\.system,\s*)?pytest\.mark\.long[],\n]")
 
 # By default, the collector runs after every 700 allocations, which takes a noticeable part of the tests' time.
 gc.set_threshold(20_000)
@@ -132,20 +134,27 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     gc.disable()
     try:
         if hasattr(session.config, "workerinput") and session.config.args == ["tests"]:
-            _compile_share(session.config.rootpath)
+            _compile_share(session.config)
         return (yield)
     finally:
         gc.freeze()
         gc.enable()
 
 
-def _compile_share(root: Path) -> None:
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save the quick run from importing the files in which all tests are long. None leaves the decision to pytest."""
+    is_candidate = config.option.markexpr == "not long" and collection_path.match("test_*.py")
+    return True if is_candidate and _LONG_FILE.search(collection_path.read_bytes()) else None
+
+
+def _compile_share(config: pytest.Config) -> None:
     """Import this worker's share of the test modules, so that the other workers find them in the bytecode cache.
 
     In a new checkout, every worker would otherwise spend 20 seconds on rewriting the assertions of all modules.
     """
-    worker = int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw"))
-    for path in sorted(root.glob("tests/**/test_*.py"))[worker :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])]:
+    root, worker = config.rootpath, int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw"))
+    paths = sorted(path for path in root.glob("tests/**/test_*.py") if not pytest_ignore_collect(path, config))
+    for path in paths[worker :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])]:
         with contextlib.suppress(Exception):  # the collection imports it again, and reports the error
             importlib.import_module(".".join(path.relative_to(root).with_suffix("").parts))
 
