@@ -8,6 +8,8 @@ peak is offered. Requests start on schedule, whatever happens to the others (ben
 to each node. A request that finds no free connection waits for one. Its latency includes the wait, and it may never
 start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
 
+Before the overload, VaultDB gets the peak load until its caches have filled, so that this is not mistaken for a leak.
+
 The exit status is 0 only if throughput stayed above 70 % of the peak, no process exited or exceeded MEMORY_MB_MAX or
 GROWTH_MB_MAX, the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other
 request must have been refused in time (429 or 503 with Retry-After; TRYAGAIN or CLUSTERDOWN over the Redis protocol).
@@ -50,6 +52,11 @@ _REQUESTS = 20_000
 """The number of requests that are prepared; they are sent repeatedly."""
 _CONNECTIONS = 2_500
 """The number of connections to each node."""
+WARM_WRITES = 400_000
+"""The number of writes that fill the history (100,000 revisions), and then RocksDB's block cache (32 MiB), into which
+the oldest revisions are read when they are trimmed.
+"""
+_WARM_STEPS_MAX = 40
 _FIRST_RATE = 2_000.0
 _STEP = 1.5
 _STEP_S = 3.0
@@ -106,6 +113,8 @@ PROTOCOLS = {
     ),
 }
 CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("http writes", "http mixed")}
+_DEFAULT_CASES = CASES | {"etcd": ("http writes",)}
+"""The scorecard shows only one case of etcd."""
 
 
 class MemorySampler:
@@ -159,6 +168,20 @@ class MemorySampler:
             (max(sizes[len(sizes) // 2 :]) - max(sizes[len(sizes) // 4 : len(sizes) // 2 + 1]), name)
             for name, sizes in self.samples.items()
         )
+
+
+def fill_caches(cluster: LocalCluster, clients: PacedClients, requests: Sequence[bytes], rate: float) -> None:
+    """Offer the load until the cluster has executed WARM_WRITES, but for at most _WARM_STEPS_MAX steps.
+
+    Filling the block cache with other data would not do: memory still grows while the load replaces that data.
+    """
+    for _ in range(_WARM_STEPS_MAX):
+        clients.offer(requests, rate, _STEP_S)
+        status = cluster.full_status(cluster.leader())
+        if status["revision"] >= WARM_WRITES:
+            break
+    cached_mb = status["storage"]["rocksdb"]["block_cache_bytes"] / 1e6
+    print(f"  after {status['revision']:,} writes, the leader's block cache holds {cached_mb:.0f} MB", flush=True)
 
 
 def find_peak(clients: PacedClients, requests: Sequence[bytes]) -> float:
@@ -232,6 +255,7 @@ class OverloadOutcome(NamedTuple):
             "never_begun_percent": 100 * self.not_started_share,
             "answer_ms_max": self.during.slowest_ms,
             "memory_mb_max": self.memory.peak_mb[0],
+            "growth_mb_max": max(self.memory.growth_mb[0], 0.0),
             "recovery_s": _AFTER_S if self.recovery_s is None else self.recovery_s,
         }
         return {f"{case.replace(' ', '_')}_{name}": value for name, value in found.items()}
@@ -266,6 +290,8 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
     ]
     with high_priority(), PacedClients(ports, _CONNECTIONS, protocol.classify) as clients:
         peak = find_peak(clients, requests)
+        if isinstance(cluster, LocalCluster):
+            fill_caches(cluster, clients, requests, peak)
         before = clients.offer(requests, peak / 2, _BEFORE_S)
         print(f"  half the peak     {describe(before)}", flush=True)
         with MemorySampler(cluster) as memory, cluster.paused(stopped):
@@ -308,14 +334,16 @@ def run(store: str, case: str, seconds: float, seed: int) -> CampaignResult:
 def main() -> int:
     parser = results.parser(__doc__)
     parser.add_argument("--store", choices=CASES, default="vaultdb")
-    parser.add_argument("--cases", nargs="+", help="default: all of the store")
+    parser.add_argument("--cases", nargs="+", help="default: all for VaultDB, and the first for etcd")
     parser.add_argument("--seconds", type=float, default=60.0, help="of the overload")
     arguments = results.parse(parser)
-    cases = arguments.cases or CASES[arguments.store]
+    cases = arguments.cases or _DEFAULT_CASES[arguments.store]
     if not set(cases) <= set(CASES[arguments.store]):
         parser.error(f"the cases of {arguments.store} are: {', '.join(CASES[arguments.store])}")
     found = [run(arguments.store, case, arguments.seconds, arguments.seed) for case in cases]
     figures = {name: value for one in found for name, value in one.figures.items()}
+    for total in ("memory_mb_max", "growth_mb_max"):
+        figures[total] = max(value for name, value in figures.items() if name.endswith(total))
     return results.report(
         CampaignResult(figures, [fault for one in found for fault in one.faults], arguments.seed), arguments.json
     )
