@@ -1,12 +1,14 @@
 """Measures how well mirrors keep their bound under a feed of quotes, and how soon they have each quote.
 
-    python -m bench mirrors [--seconds 60] [--rate 2000] [--symbols 5000] [--mirrors 4] [--bound-ms 100]
+    python -m bench mirrors [--rounds 5] [--seconds 10] [--rate 2000] [--symbols 5000] [--mirrors 4] [--bound-ms 100]
 
 One AsyncClient puts the quotes at a fixed rate on five nodes. Each mirror runs in its own process, which reads a random
 symbol 500 times a second. Every accepted read is checked against the writer's acknowledgements: its age is the time
 since the first acknowledgement of a write that it lacks. The run fails if that age ever exceeds the bound.
 
 A mirror may have a quote before the writer has its acknowledgement. That counts as a delay of 0.
+
+Each figure is the median of the rounds, but the maximum staleness and the reads that exceed the bound cover all rounds.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ import gc
 import multiprocessing
 import random
 import select
+import statistics
 import sys
 from bisect import bisect_right
 from collections import defaultdict
@@ -77,6 +80,19 @@ class MirrorLog(NamedTuple):
     refused: int
     applied_ns: dict[int, int]
     """When the mirror applied each revision."""
+
+
+class MirrorRound(NamedTuple):
+    """The figures of all mirrors in one round."""
+
+    quotes_per_s: float
+    reads: float
+    refused_share: float
+    too_old: float
+    """The number of accepted reads that exceeded the bound."""
+    age_ms_max: float
+    delay_p50_ms: float
+    delay_p99_ms: float
 
 
 class FirstAcknowledged:
@@ -188,9 +204,46 @@ def measure(nodes: str, options: argparse.Namespace) -> tuple[list[Quote], list[
         return quotes, [reader.recv() for reader in readers], seconds
 
 
+def evaluate(quotes: Sequence[Quote], logs: Sequence[MirrorLog], seconds: float, bound_ms: int) -> MirrorRound:
+    ages = ages_ms(quotes, (read for log in logs for read in log.reads))
+    refused = sum(log.refused for log in logs)
+    delays_ms = [
+        max(log.applied_ns[quote.revision] - quote.acknowledged_ns, 0) / NS_PER_MS
+        for log in logs
+        for quote in quotes
+        if quote.revision in log.applied_ns  # a mirror that loads again skips revisions
+    ]
+    return MirrorRound(
+        len(quotes) / seconds,
+        len(ages) + refused,
+        refused / max(len(ages) + refused, 1),
+        sum(age > bound_ms for age in ages),
+        max(ages, default=0),
+        percentile(delays_ms, 0.5),
+        percentile(delays_ms, 0.99),
+    )
+
+
+def cells(rounds: Sequence[MirrorRound], mirrors: int, bound_ms: int) -> list[object]:
+    """Return the row of COLUMNS. The share of refused reads varies widely, so its range is shown too."""
+    median = MirrorRound(*map(statistics.median, zip(*rounds, strict=True)))
+    refused = [one.refused_share for one in rounds]
+    return [
+        f"{median.quotes_per_s:,.0f}",
+        mirrors,
+        bound_ms,
+        f"{median.reads:,.0f}",
+        f"{median.refused_share:.1%} ({min(refused):.1%} to {max(refused):.1%})",
+        sum(one.too_old for one in rounds),
+        f"{max(one.age_ms_max for one in rounds):.0f}",
+        f"{median.delay_p50_ms:.1f} / {median.delay_p99_ms:.1f}",
+    ]
+
+
 def main() -> int:
     parser = plain_parser(__doc__)
-    parser.add_argument("--seconds", type=float, default=60.0)
+    parser.add_argument("--seconds", type=float, default=10.0, help="of each round")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--rate", type=int, default=2_000, help="quotes per second")
     parser.add_argument("--symbols", type=int, default=5_000)
     parser.add_argument("--mirrors", type=int, default=4)
@@ -201,26 +254,8 @@ def main() -> int:
     with LocalCluster(_NODES) as cluster:
         cluster.leader_of_all()
         nodes = ",".join(f"127.0.0.1:{cluster.base_port + node}" for node in range(_NODES))
-        quotes, logs, seconds = measure(nodes, options)
-    ages = ages_ms(quotes, (read for log in logs for read in log.reads))
-    too_old, refused = sum(age > options.bound_ms for age in ages), sum(log.refused for log in logs)
-    delays_ms = [
-        max(log.applied_ns[quote.revision] - quote.acknowledged_ns, 0) / NS_PER_MS
-        for log in logs
-        for quote in quotes
-        if quote.revision in log.applied_ns  # a mirror that loads again skips revisions
-    ]
-    row = (
-        f"{len(quotes) / seconds:,.0f}",
-        options.mirrors,
-        options.bound_ms,
-        f"{len(ages) + refused:,}",
-        f"{100 * refused / max(len(ages) + refused, 1):.2f}%",
-        too_old,
-        f"{max(ages, default=0):.0f}",
-        f"{percentile(delays_ms, 0.5):.1f} / {percentile(delays_ms, 0.99):.1f}",
-    )
-    print(tables.table(COLUMNS, [row]))
-    if too_old:
+        rounds = [evaluate(*measure(nodes, options), options.bound_ms) for _ in range(options.rounds)]
+    print(tables.table(COLUMNS, [cells(rounds, options.mirrors, options.bound_ms)]))
+    if too_old := sum(one.too_old for one in rounds):
         print(f"WRONG: {too_old:,} accepted reads were older than the bound", file=sys.stderr)
     return 1 if too_old else 0
