@@ -47,8 +47,8 @@ class Row(NamedTuple):
     """The number of nodes over which the connections are spread, beginning with the leader."""
     warm_up: Callable[[], Iterable[_Request]] = tuple
     """Returns the requests that fill the caches."""
-    is_cold: bool = False
-    """Whether only two pipelines are measured, at a follower that has just been restarted."""
+    follows_restart: bool = False
+    """Whether only two pipelines are measured, at a restarted follower whose scrubber is refilling its cache."""
 
 
 class Store(NamedTuple):
@@ -65,8 +65,8 @@ class Store(NamedTuple):
         """Return the store with the node first that gets the row's requests."""
         if self.cluster is None:
             return self
-        node = (self.cluster.leader_of_all() + row.is_cold) % _NODES
-        if row.is_cold:
+        node = (self.cluster.leader_of_all() + row.follows_restart) % _NODES
+        if row.follows_restart:
             self.cluster.restart(node)
         return self.of(self.cluster, node)
 
@@ -112,7 +112,7 @@ def rows(elements: int) -> list[Row]:
         Row("cached `ZSCORE`", lambda number: ("ZSCORE", "zset", _element(hot(number)))),
         Row("cached `LINDEX`", lambda number: ("LINDEX", "list", hot(number))),
         Row("random `HGET`", hget, warm_up=each_page),
-        Row("random `HGET` after a restart, pipelined", hget, _DEPTH, is_cold=True),
+        Row("random `HGET` after a restart, pipelined", hget, _DEPTH, follows_restart=True),
     ]
 
 
@@ -153,7 +153,7 @@ def warm_up(player: Path, store: Store, row: Row, seconds: float) -> int:
     A round sends that many requests once, because a repeated `ZADD` would change nothing and cost less.
     """
     unit = 2 * row.depth * row.connections  # Each connection pops as many elements as it pushes.
-    if row.is_cold:
+    if row.follows_restart:
         return unit
     send_all(player, store, row.warm_up())
     played = play(player, store, row, map(row.requests, range(unit * (20_000 // unit))), seconds / 4)

@@ -2,11 +2,13 @@
 
     ./test_cluster.sh [--strict] [--json] [--only CHECK ...]     measures this checkout as it is
     python -m bench promises [the same options]                  measures its compiled copy
+    python -m bench promises --comparison                        adds other stores and CPU times, in 11 minutes
 
 It needs no root, and can run beside another cluster. The data is stored below TMPDIR, and deleted at the end. The
 check "speed" needs a C compiler. docs/measurements/benchmarks.md describes the loads.
 
-The exit status is 1 if a reply is wrong, a write is lost or the cluster does not recover, and 130 after Ctrl-C.
+The exit status is 1 if a reply is wrong, a write is lost or the cluster does not recover, and 130 after Ctrl-C. With
+--comparison, it is also 1 if a store is missing or fails.
 """
 
 from __future__ import annotations
@@ -14,17 +16,19 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
 import sys
-import timeit
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, NoReturn
 
 from bench.harness import builds, tables
 from bench.harness.results import plain_parser
-from bench.perf.ycsb.main import sync_p50_ms
+from bench.perf import capacity
+from bench.perf.ycsb.main import sync_p50_ms, timeit_ms
+from bench.perf.ycsb.rows import YcsbRow
 from bench.promises import faults, speed
+from bench.promises.comparison import Comparison
 from bench.promises.report import (
+    CHECK_ERRORS,
     FAILED,
     MET,
     MISSED,
@@ -34,9 +38,7 @@ from bench.promises.report import (
     Overloaded,
     Result,
     Row,
-    Violation,
 )
-from vaultdb.errors import VaultError
 
 COLUMNS = Row._fields
 MACHINE_COLUMNS = ("build", "cores", "timeit (ms)", "fdatasync (ms)")
@@ -78,7 +80,7 @@ def run(check: Check) -> list[Row]:
     except Overloaded as error:
         reason = "the machine is overloaded"
         add(str(error), MISSED)
-    except (Violation, VaultError, OSError, subprocess.SubprocessError) as error:
+    except CHECK_ERRORS as error:
         del rows[len(check.rows) - 1 :]  # If the cluster fails to stop, the last row reports that.
         add(" ".join(str(error).replace("|", " ").split()), FAILED)
     while len(rows) < len(check.rows):
@@ -88,8 +90,7 @@ def run(check: Check) -> list[Row]:
 
 def describe_machine() -> Machine:
     build = "compiled" if builds.is_compiled(builds.prepared(builds.PROGRAM)) else "source"
-    timeit_ms = min(timeit.repeat("sum(range(10**6))", number=10)) / 10 * 1_000
-    return Machine(build, len(os.sched_getaffinity(0)), round(timeit_ms, 1), round(sync_p50_ms(), 2))
+    return Machine(build, len(os.sched_getaffinity(0)), round(timeit_ms(), 1), round(sync_p50_ms(), 2))
 
 
 def _progress(message: str) -> None:
@@ -116,23 +117,36 @@ def _isolate_process() -> None:
 def main() -> int:
     parser = plain_parser(__doc__)
     parser.add_argument("--strict", action="store_true", help="also fail if a figure is missed or not measured")
-    parser.add_argument("--json", action="store_true", help="print the rows as JSON")
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--json", action="store_true", help="print the rows as JSON")
+    output.add_argument("--comparison", action="store_true", help="also measure etcd, Redis, Valkey and the sources")
     parser.add_argument(
         "--only", nargs="+", choices=CHECKS, default=list(CHECKS), metavar="CHECK", help=", ".join(CHECKS)
     )
     arguments = parser.parse_args()
-    rows: list[Row] = []
+    measured: dict[YcsbRow, speed.Measurement] = {}
+    checks, comparison = {name: CHECKS[name] for name in arguments.only}, Comparison()
+    if arguments.comparison and "speed" in checks:  # It moves to the end, so that the other stores follow at once.
+        checks["speed"] = checks.pop("speed")._replace(measure=lambda: speed.measure(measured))
     try:
         _isolate_process()
-        machine = describe_machine()
-        for number, name in enumerate(arguments.only, 1):
-            _progress(f"[{number}/{len(arguments.only)}] {CHECKS[name].activity}.")
-            rows += run(CHECKS[name])
+        machine, found = describe_machine(), {}
+        for number, (name, check) in enumerate(checks.items(), 1):
+            _progress(f"[{number}/{len(checks)}] {check.activity}.")
+            found[name] = run(check)
+        rows = [row for name in arguments.only for row in found[name]]
+        if arguments.json:
+            print(json.dumps({"machine": machine._asdict(), "rows": [row._asdict() for row in rows]}, indent=2))
+        else:
+            print(f"\n{tables.table(MACHINE_COLUMNS, [machine])}\n\n{tables.table(COLUMNS, rows)}")
+        if arguments.comparison:
+            try:
+                print(f"\n{capacity.table(comparison.measure_vaultdb(measured))}")
+                comparison.measure_others()
+            finally:
+                print(f"\n{comparison.table()}")
     except KeyboardInterrupt:
         _progress("The run was interrupted. Its nodes are stopped, and their data is deleted.")
         return 130
-    if arguments.json:
-        print(json.dumps({"machine": machine._asdict(), "rows": [row._asdict() for row in rows]}, indent=2))
-    else:
-        print(f"\n{tables.table(MACHINE_COLUMNS, [machine])}\n\n{tables.table(COLUMNS, rows)}")
-    return int(any(row.verdict == FAILED or (arguments.strict and row.verdict != MET) for row in rows))
+    has_failed = any(row.verdict == FAILED or (arguments.strict and row.verdict != MET) for row in rows)
+    return int(has_failed or comparison.has_failed)

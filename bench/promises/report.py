@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from itertools import groupby
 from typing import NamedTuple
 
 from bench.harness import tables
+from vaultdb.errors import VaultError
 
 MET, MISSED, FAILED, NOT_MEASURED = "met", "missed", "failed", "not measured"
 
@@ -23,6 +25,10 @@ class MissingTool(Exception):
     """A check cannot run on this machine."""
 
 
+CHECK_ERRORS = (Violation, VaultError, OSError, subprocess.SubprocessError)
+"""The errors with which a check can fail."""
+
+
 class Result(NamedTuple):
     text: str
     """The measured figure. The README omits the details in parentheses."""
@@ -32,7 +38,7 @@ class Result(NamedTuple):
 class Row(NamedTuple):
     promise: str
     load: str
-    """A description of the load. If a promise has several rows, the README names each by the text before the colon."""
+    """A description of the load. The README shows only the text before the colon, if there is one."""
     result: str
     verdict: str
 
@@ -47,23 +53,23 @@ class Machine(NamedTuple):
 
 
 def updated_readme(readme: str, page: str) -> str:
-    """Return the README with the results and the machine from the benchmarks page, in one row for each promise."""
-    results, (machine,) = (
-        [line[2:-2].split(" | ") for line in rows.splitlines()]
-        for rows in tables.find(tables.sections(page)["Promises"]).values()
-    )
-    short = [_merged(list(rows)) for _, rows in groupby(map(Row._make, results), lambda row: row.promise)]
-    build, cores, timeit_ms, _ = machine
+    """Return the README with the results and the conditions from the benchmarks page."""
+    section = tables.sections(page)["Promises"]
+    rows = [Row(*line[2:-2].split(" | ")) for line in tables.find(section)[tables.row(Row._fields)].splitlines()]
+    short = [line for _, group in groupby(rows, lambda row: row.promise) for line in _shortened(list(group))]
+    ((build, cores, timeit),) = re.findall(r"(?m)^\*VaultDB \S+ (\w+).* (\d+) cores, timeit (.+?) ms", section)
     old = tables.sections(readme)["Promises"]
-    new = re.sub(r"(?m)(^\|.*\n)+", lambda _: tables.table(("promise", "result", "verdict"), short) + "\n", old)
+    new = re.sub(r"(?m)(^\|.*\n)+", lambda _: tables.table(Row._fields, short) + "\n", old)
     new = re.sub(r"of the \w+ build", f"of the {build} build", new)
-    new = re.sub(r"shared \d+ cores(.*) [\d.]+ ms", rf"shared {cores} cores\1 {timeit_ms} ms", new)
+    new = re.sub(r"shared \d+ cores(.* reports) .+ ms", rf"shared {cores} cores\1 {timeit} ms", new)
     return readme.replace(old, new)
 
 
-def _merged(rows: list[Row]) -> tuple[str, str, str]:
-    figures = [row.result.partition(" (")[0] for row in rows]
-    if len(rows) > 1:
-        figures = [f"{row.load.partition(':')[0]}: {figure}" for row, figure in zip(rows, figures, strict=True)]
-    verdicts = [row.verdict for row in rows]
-    return rows[0].promise, "; ".join(figures), "; ".join(verdicts) if len(set(verdicts)) > 1 else verdicts[0]
+def _shortened(rows: list[Row]) -> list[Row]:
+    """Return the rows of one promise without their details."""
+    return [
+        Row(
+            "" if number else promise, load.partition(":")[0] if ":" in load else "", result.partition(" (")[0], verdict
+        )
+        for number, (promise, load, result, verdict) in enumerate(rows)
+    ]

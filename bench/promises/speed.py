@@ -8,9 +8,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, NamedTuple
 
-from bench.faults.process_kills import wait_until_served
+import psutil
+
+from bench.faults.process_kills import PROCESSES, wait_until_served
+from bench.harness.builds import PROGRAM
 from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
@@ -27,11 +30,15 @@ from bench.perf.ycsb.main import KEYS, operations, request_tape
 from bench.perf.ycsb.rows import (
     FIXED,
     HTTP,
-    HTTP_LEADER,
     HTTP_SINGLE,
     HTTP_STEADY,
+    HTTP_WRITES,
+    PIPELINED_READS,
+    PIPELINED_WRITES,
     PUT,
     REDIS_PIPELINED,
+    SINGLE_WRITES,
+    STEADY_LOAD,
     ClientSetup,
     YcsbRow,
 )
@@ -61,6 +68,24 @@ ROWS = (
     (_FOLLOWERS, "pipelined: 64 pipelines of 16, against reads through the leader's log"),
     *((promise, load) for promise in (_CACHED, _UNCACHED, _WRITE) for load in (_SINGLE, _STEADY)),
 )
+
+
+class Measurement(NamedTuple):
+    """The result of one load, from which all tables take their figures."""
+
+    played: PlayResult
+    cpu_us: list[list[float]]
+    """For each node, beginning with the leader, the CPU time per request of each of PROCESSES."""
+    flushes: float
+    """The number of flushes per node during a full load of writes, or 0 for other loads."""
+
+
+def duration_s(load: YcsbRow) -> float:
+    if load.setup.rate:
+        return STEADY_S
+    if load.setup.connections == 1:
+        return SINGLE_S
+    return WRITE_RATE_S if load.workload == PUT else RATE_S
 
 
 class LoadedCluster:
@@ -125,9 +150,50 @@ class LoadedCluster:
     def run(self, setup: ClientSetup, work: str | list[WorkloadOperation], seconds: float) -> PlayResult:
         return self.play(setup, self.tape(setup, work), seconds)
 
+    def measure(self, load: YcsbRow, dialect: Dialect | None = None, seconds: float = 0.0) -> Measurement:
+        """Send a load for `seconds`, or for its usual duration."""
+        work = load.workload if load.distribution == "uniform" else operations(load, KEYS, KEYS)
+        tape, seconds = self.tape(load.setup, work, dialect), seconds or duration_s(load)
+        if is_write_rate := load in (HTTP_WRITES, PIPELINED_WRITES):
+            self.wait_until_flushed()
+        nodes = [self.cluster.pids(node) for node in (self.cluster.leader(), *self.followers())]
+        before_s = {pid: _cpu_s(pid) for pids in nodes for pid in pids.values()}
+        if is_write_rate:
+            played, flushes = self._write(load.setup, tape, seconds, is_queued=isinstance(dialect, HttpQueuedDialect))
+        else:
+            played, flushes = self.play(load.setup, tape, seconds), 0.0
+        cost_us = {pid: 1e6 * (_cpu_s(pid) - used_s) / played.answers for pid, used_s in before_s.items()}
+        return Measurement(played, [[cost_us[pids[name]] for name in PROCESSES] for pids in nodes], flushes)
+
+    def _write(
+        self, setup: ClientSetup, tape: RequestTape, seconds: float, *, is_queued: bool
+    ) -> tuple[PlayResult, float]:
+        """Count the writes by the revisions that they add, over the time until all nodes have applied them. Return
+        that result, and the number of flushes per node.
+        """
+        term, flushes = self.cluster.full_status(0)["term"], self.flushes()
+        before, begun_ns = self.applied_revision(), monotonic_ns()
+        played = self.play(setup, tape, seconds)
+        acknowledged, applied = played.answers, self.applied_revision() - before
+        seconds = (monotonic_ns() - begun_ns) / NS_PER_S
+        flushes = self.flushes() - flushes
+        # Asynchronous writes are guaranteed only as long as the leader stays the same.
+        may_differ = is_queued and self.cluster.full_status(0)["term"] != term
+        if applied != acknowledged and not may_differ:
+            raise Violation(f"{acknowledged:,} writes were acknowledged, but {applied:,} were applied")
+        kinds = {kind: times._replace(answered=applied) for kind, times in played.kinds.items()}
+        return played._replace(kinds=kinds, seconds=seconds), flushes / self.cluster.nodes
+
+
+def _cpu_s(pid: int) -> float:
+    try:
+        return sum(psutil.Process(pid).cpu_times()[:2])
+    except psutil.NoSuchProcess as error:
+        raise ProcessLookupError("a node's process has exited under the load") from error
+
 
 @contextmanager
-def loaded_cluster() -> Iterator[LoadedCluster]:
+def loaded_cluster(program: Path = PROGRAM) -> Iterator[LoadedCluster]:
     """Compile the load generator, and run five nodes with data. Raises MissingTool without a working compiler."""
     with TemporaryDirectory(prefix="vdb") as directory:
         try:
@@ -135,45 +201,38 @@ def loaded_cluster() -> Iterator[LoadedCluster]:
         except (OSError, subprocess.CalledProcessError) as error:
             raise MissingTool("needs a C compiler (apt install gcc)") from error
         # If the steady load falls behind, the default timeout would close the connections that it has not used yet.
-        with LocalCluster(settings={"api.body_timeout_ms": str(TIMEOUT_MS)}) as cluster:
+        with LocalCluster(program=program, settings={"api.body_timeout_ms": str(TIMEOUT_MS)}) as cluster:
             yield LoadedCluster(cluster, player)
 
 
-def measure() -> Iterator[Result]:
-    """Yield the result of each of ROWS."""
+def measure(measured: dict[YcsbRow, Measurement] | None = None) -> Iterator[Result]:
+    """Yield the result of each of ROWS. The loads that other tables show too are added to `measured`."""
+    shared = {} if measured is None else measured
+
+    def record(load: YcsbRow) -> Measurement:
+        shared[load] = loaded.measure(load)
+        return shared[load]
+
     with loaded_cluster() as loaded:
-        yield _write_rate(loaded, HTTP_LEADER, HttpQueuedDialect())
-        yield _write_rate(loaded, REDIS_PIPELINED)
-        yield _write_rate(loaded, HTTP_LEADER)
-        reads = loaded.run(REDIS_PIPELINED, READS, RATE_S)
+        yield _write_rate(loaded.measure(HTTP_WRITES, HttpQueuedDialect()))
+        yield _write_rate(record(PIPELINED_WRITES))
+        yield _write_rate(record(HTTP_WRITES))
+        reads = record(PIPELINED_READS).played
         verify_overwrites(loaded.cluster, range(loaded.cluster.nodes))  # The loads never change a key's value.
         yield _rate(reads.per_second, 150_000, _busy(reads))
         yield _follower_reads(loaded, HTTP, HttpDialect("log"))
         yield _follower_reads(loaded, REDIS_PIPELINED, RespDialect("log"))
         yield _latency(loaded.run(HTTP_SINGLE, READS, SINGLE_S), READ, 1)
-        steady = loaded.run(HTTP_STEADY, FIXED, STEADY_S)
+        steady = record(STEADY_LOAD).played
         yield _latency(steady, READ, 1)
-        single_writes = loaded.run(HTTP_SINGLE, PUT, SINGLE_S)  # The scrubber is still on.
+        single_writes = record(SINGLE_WRITES).played  # The scrubber is still on.
         yield from _uncached_reads(loaded)
         yield _latency(single_writes, UPDATE, 15)
         yield _latency(steady, UPDATE, 15)
 
 
-def _write_rate(loaded: LoadedCluster, setup: ClientSetup, dialect: Dialect | None = None) -> Result:
-    """Count the writes by the revisions that they add, over the time until all nodes have applied them."""
-    tape, term = loaded.tape(setup, PUT, dialect), loaded.cluster.full_status(0)["term"]
-    loaded.wait_until_flushed()
-    flushes = loaded.flushes()
-    before, begun_ns = loaded.applied_revision(), monotonic_ns()
-    played = loaded.play(setup, tape, WRITE_RATE_S)
-    acknowledged, applied = played.answers, loaded.applied_revision() - before
-    seconds = (monotonic_ns() - begun_ns) / NS_PER_S
-    flushes = loaded.flushes() - flushes
-    # Asynchronous writes are guaranteed only as long as the leader stays the same.
-    may_differ = isinstance(dialect, HttpQueuedDialect) and loaded.cluster.full_status(0)["term"] != term
-    if applied != acknowledged and not may_differ:
-        raise Violation(f"{acknowledged:,} writes were acknowledged, but {applied:,} were applied")
-    return _rate(applied / seconds, 10_000, f"{flushes / loaded.cluster.nodes:.1f} flushes per node, {_busy(played)}")
+def _write_rate(writes: Measurement) -> Result:
+    return _rate(writes.played.per_second, 10_000, f"{writes.flushes:.1f} flushes per node, {_busy(writes.played)}")
 
 
 def _follower_reads(loaded: LoadedCluster, setup: ClientSetup, through_log: Dialect) -> Result:

@@ -6,22 +6,26 @@ import json
 import shutil
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from itertools import count, islice
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
 from bench import publish
 from bench.faults.prevote import ReturnRound
 from bench.harness import builds, tables
-from bench.perf import capacity
-from bench.perf.ycsb.rows import FIXED, HTTP_STEADY
-from bench.promises import faults, main, report, speed
+from bench.load.player import Latencies, PlayResult
+from bench.perf.ycsb.rows import FIXED, HTTP_STEADY, HTTP_WRITES, SUMMARY, YcsbRow
+from bench.promises import comparison, faults, main, report, speed
 from bench.promises.report import Machine, MissingTool, Result, Violation
 from tests.bench.promise_bugs import BUGS
 from tests.rotation import rotating
+
+CONDITIONS = "*VaultDB 9.0.0, source build, Python 3, 7 cores, timeit 0.5 to 0.6 ms, fdatasync 1.00 ms*"
 
 
 @pytest.mark.parametrize(
@@ -66,15 +70,52 @@ def test_the_page_has_every_row_and_the_readme_follows_it() -> None:
     assert all(tables.row(row) in page for check in main.CHECKS.values() for row in check.rows)
     assert report.updated_readme(readme, page) == readme
     results = tables.table(main.COLUMNS, [("P", "a: x", "1 ms (p99)", "met"), ("P", "b: y", "2 ms", "missed")])
-    machine = tables.table(main.MACHINE_COLUMNS, [Machine("source", 7, 0.5, 1.0)])
-    changed = tables.sections(report.updated_readme(readme, f"## Promises\n{results}\n\n{machine}\n"))["Promises"]
-    for text in ("|\n| P | a: 1 ms; b: 2 ms | met; missed |\n\n", "source build", "7 cores", "reports 0.5 ms"):
-        assert text in changed
+    changed = report.updated_readme(readme, f"## Promises\n\n{CONDITIONS}\n\n{results}\n")
+    assert "|\n| P | a | 1 ms | met |\n|  | b | 2 ms | missed |\n\n" in changed
+    for text in ("of the source build", "7 cores", "reports 0.5 to 0.6 ms"):
+        assert text in tables.sections(changed)["Promises"]
 
 
-def test_the_sizing_page_has_the_table_of_cpu_times() -> None:
-    page = publish.README.parent / "docs/getting-started/sizing.md"
-    assert tables.find(page.read_text(encoding="utf-8"))[tables.row(capacity.COLUMNS)]
+def test_one_run_gives_a_load_the_same_figure_on_all_pages_even_if_a_store_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rates: dict[YcsbRow, int] = {}
+    played = PlayResult(dict.fromkeys((0, 1), Latencies(1, 1, 2, 3)), 1.0, 2, [])
+
+    def measure(load: YcsbRow, dialect: object = None) -> speed.Measurement:
+        rate = 7_777_000 + len(rates)
+        if dialect is None:
+            assert load not in rates
+            rates[load] = rate
+        return speed.Measurement(played._replace(seconds=2 / (rate + 0.9)), [[1.0] * 3] * 5, 1.0)
+
+    def run(arguments: list[str]) -> tuple[int, str]:
+        sys.argv = arguments
+        return main.main(), capsys.readouterr().out
+
+    loaded = MagicMock(measure=measure, play=lambda *_: played, run=lambda *_: played)
+    monkeypatch.setattr(speed, "loaded_cluster", lambda *_: nullcontext(loaded))
+    monkeypatch.setattr(speed, "verify_overwrites", lambda *_: None)
+    monkeypatch.setattr(speed, "_uncached_reads", lambda _: [Result("fast", is_met=True)] * 2)
+    monkeypatch.setattr(main, "CHECKS", {name: one._replace(measure=list) for name, one in main.CHECKS.items()})
+    monkeypatch.setattr(main, "describe_machine", lambda: Machine("source", 2, 1.0, 1.0))
+    monkeypatch.setattr(main, "_isolate_process", lambda: None)
+    monkeypatch.setattr(comparison, "PROGRAM", builds.ROOT)
+    monkeypatch.setattr(comparison, "_PEERS", {"etcd": MagicMock(side_effect=FileNotFoundError)})
+    for module in (comparison, publish):
+        monkeypatch.setattr(module, "timeit_ms", lambda: 1.0)
+    pages = {name: Path(shutil.copy(path, tmp_path)) for name, path in publish.PAGES.items()}
+    monkeypatch.setattr(publish, "PAGES", pages)
+    monkeypatch.setattr(publish, "README", Path(shutil.copy(publish.README, tmp_path)))
+    monkeypatch.setattr(publish, "conditions", lambda *_: CONDITIONS)
+    monkeypatch.setattr(publish, "run", run)
+    monkeypatch.setattr(sys, "argv", ["publish", "benchmarks", "--sections", "Promises"])
+    assert publish.main() == 1
+    assert rates.keys() == SUMMARY.keys()
+    texts = [path.read_text(encoding="utf-8") for path in (publish.README, pages["benchmarks"], pages["sizing"])]
+    assert [text.count(f"{rates[HTTP_WRITES]:,}") for text in texts] == [2, 2, 1]
+    assert [text.count(CONDITIONS) for text in texts] == [0, 2, 1]
+    assert f"| {rates[HTTP_WRITES]:,} | – | – | – |\n" in texts[0]
 
 
 @pytest.mark.parametrize(("gap_ms", "terms", "is_met"), [(30, 0, True), (30, 1, False), (200, 0, False)])

@@ -14,7 +14,10 @@ from bench import publish
 from bench.__main__ import BENCHMARKS
 from bench.harness import tables
 from bench.harness.builds import ROOT
+from bench.perf import capacity
 from bench.perf.ycsb import report
+from bench.promises import comparison
+from bench.promises.report import Row
 from bench.scorecard import page as scorecard
 from vaultdb import __version__
 
@@ -64,7 +67,8 @@ def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path.write_text(PAGE, encoding="utf-8")
     monkeypatch.setattr(sys, "argv", ["publish", str(path)])
     monkeypatch.setattr(publish, "run", lambda arguments: (0, benchmark(arguments)))
-    monkeypatch.setattr(publish, "conditions", lambda _: NEW)
+    monkeypatch.setattr(publish, "conditions", lambda *_: NEW)
+    monkeypatch.setattr(publish, "timeit_ms", lambda: 1.0)
     return path
 
 
@@ -119,11 +123,27 @@ def test_a_failed_scorecard_counts_as_measured_if_it_wrote_a_result(
     assert (NEW in page.read_text(encoding="utf-8")) == has_result
 
 
+def test_a_row_of_the_scorecard_has_its_own_conditions_until_all_are_measured(page: Path) -> None:
+    old = "*VaultDB 0.1.0, old*"
+    text = PAGE.replace("Sizes", scorecard.HEADING)
+    page.write_text(text, encoding="utf-8")
+    sys.argv += ["--sections", scorecard.HEADING, "--rows", "12"]
+    for _ in range(2):
+        assert publish.main() == 0
+        assert page.read_text(encoding="utf-8") == text.replace(old, f"{old}\n\n*Row 12: {NEW[1:]}")
+    del sys.argv[-2:]
+    assert publish.main() == 0
+    assert page.read_text(encoding="utf-8") == text.replace(old, NEW)
+
+
 @pytest.mark.sources
 def test_the_conditions_name_the_release_and_can_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish, "sync_p50_ms", lambda: 0.25)
-    assert f"{__version__}, source build" in publish.conditions(ROOT)
-    assert publish.CONDITIONS.fullmatch(f"\n{publish.conditions(ROOT)}\n")
+    monkeypatch.setattr(publish, "timeit_ms", lambda: 9.0)
+    line = publish.conditions(ROOT, 17.34)
+    assert f"{__version__}, source build" in line
+    assert "timeit 9.0 to 17.3 ms" in line
+    assert publish.CONDITIONS.fullmatch(f"\n{line}\n")
 
 
 def test_other_output_between_rows_does_not_end_a_table() -> None:
@@ -145,25 +165,25 @@ def test_output_and_failure_of_a_real_process_are_passed_on() -> None:
 
 
 def headers_of(name: str, *options: str) -> set[str]:
-    if "--summary" in options:
-        summary = *report.SUMMARY_COLUMNS, "VaultDB", "source build", "etcd", "Redis", "Valkey"
-        return set(map(tables.row, (report.LOAD_COLUMNS, summary)))
+    if "--comparison" in options:
+        return set(map(tables.row, (Row._fields, comparison.COLUMNS, capacity.COLUMNS)))
     if "--features" in options:
         return {tables.row(report.FEATURE_COLUMNS)}
-    if name == "ycsb":
-        return {tables.row(report.columns(["VaultDB", peer])) for peer in ("etcd", "Redis", "Valkey")}
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
     return {tables.row(columns) for title, columns in vars(module).items() if title.endswith("COLUMNS")}
 
 
-@pytest.mark.parametrize("name", publish.PAGES)
+@pytest.mark.parametrize("name", ["benchmarks", "reliability"])
 def test_every_table_of_a_page_is_printed_by_the_commands_of_its_section(name: str) -> None:
     text = publish.PAGES[name].read_text(encoding="utf-8")
     sections = tables.sections(text)
     assert tables.find(text).keys() == tables.find("\n".join(sections.values())).keys()
+    everywhere = [one for path in publish.PAGES.values() for one in tables.sections(path.read_text("utf-8")).values()]
     for heading, section in sections.items():
         printed = {header for command in publish.commands(section) for header in headers_of(*command)}
-        assert tables.find(section).keys() == printed, heading
+        shared = [one for one in everywhere if printed and publish.commands(one) == publish.commands(section)]
+        assert tables.find("\n".join([section, *shared])).keys() == printed, heading
+        assert not printed or ", timeit " in section.splitlines()[1], f"{heading} does not name its core's speed"
         assert not printed or publish.CONDITIONS.match(section), f"{heading} does not name its release"
 
 

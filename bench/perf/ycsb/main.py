@@ -28,6 +28,7 @@ import shutil
 import statistics
 import sys
 import tempfile
+import timeit
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -141,13 +142,13 @@ class YcsbBenchmark:
             if faults := tape.play([port]).faults:
                 raise OSError(f"while warming up: {faults[0]}")
 
-    def measure(self, row: YcsbRow) -> dict[str, list[YcsbRound]]:
+    def measure(self, row: YcsbRow, seconds: float = 0.0) -> dict[str, list[YcsbRound]]:
         """Measure one benchmark case several times on each store that supports it, and return the measurements by store
-        name.
+        name. `seconds` overrides the length of a round.
         """
         prepared = operations(row, self._keys, self._new)
         self._new += self._keys
-        seconds = max(self._seconds, _FIXED_RATE_S_MIN if row.setup.rate else 0)
+        seconds = seconds or max(self._seconds, _FIXED_RATE_S_MIN if row.setup.rate else 0)
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
@@ -165,7 +166,11 @@ class YcsbBenchmark:
                 tapes = [(system, fresh) for system, _ in tapes]
             for system, tape in tapes if round_number % 2 else reversed(tapes):
                 protocol = "http" if row.setup.by_client and system.program else self._setup(row, system).protocol
-                ports = [system.ports[protocol][system.leader()]] if row.setup.to_leader else system.ports[protocol]
+                ports = system.ports[protocol]
+                if row.setup.to_leader:
+                    ports = [ports[system.leader()]]
+                elif row.setup.connections == 1:
+                    ports = [ports[system.leader() - 1]]  # This is a follower, if followers take requests.
                 before = CpuUsage.of(system.pids)
                 played = tape.play(ports, seconds, begin)
                 used = CpuUsage.of(system.pids).minus(before)
@@ -255,6 +260,11 @@ def sync_p50_ms() -> float:
     return statistics.median(durations)
 
 
+def timeit_ms() -> float:
+    """Return the speed of a core, as `python3 -m timeit "sum(range(10**6))"` reports it."""
+    return min(timeit.repeat("sum(range(10**6))", number=10)) / 10 * 1_000
+
+
 def start(
     stack: ExitStack, directory: Path, options: argparse.Namespace, rows: Sequence[YcsbRow]
 ) -> list[SystemUnderTest]:
@@ -336,5 +346,7 @@ def main() -> int:
         parts += [report.comparison(found, [name, names[-1]]) for name in names[:-1]]
     else:
         parts.append(report.tables(found, names))
-    print("\n\n".join(filter(None, [*parts, report.steady_latencies(found)])))
+    if not arguments.summary:
+        parts.append(report.steady_latencies(found))
+    print("\n\n".join(filter(None, parts)))
     return 0

@@ -14,7 +14,7 @@ from bench.perf.ycsb.systems import VALKEY
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
-FEATURE_COLUMNS = ("feature", "reads/s", "ratio", "writes/s", "ratio")
+FEATURE_COLUMNS = ("feature", "ratio for reads", "ratio for writes")
 SUMMARY_COLUMNS = ("figure",)
 """The columns of the summary that precede those of the systems."""
 _PEERS = {"etcd": "http", "Redis": "redis", VALKEY: "redis"}
@@ -92,13 +92,15 @@ def summary(found: YcsbResults, names: Sequence[str]) -> str:
     """Return the table of the main figures of all systems, or an empty string if there are none."""
     lines: list[tuple[str, dict[str, str]]] = []
     for row, title in SUMMARY.items():
-        results = found.get(row, {}).items()
+        if row not in found:
+            continue
+        results = found[row].items()
         if row.setup.rate:
             lines.append((f"Read {title}", {name: _percentiles(rounds, READ) for name, rounds in results}))
             lines.append((f"Write {title}", {name: _percentiles(rounds, UPDATE) for name, rounds in results}))
         else:
-            lines.append((title, {name: f"{per_second(rounds):,.0f}" for name, rounds in results}))
-    rows = [(title, *(cells.get(name, "–") for name in names)) for title, cells in lines if cells]
+            lines.append((title, {name: f"{int(per_second(rounds)):,}" for name, rounds in results}))
+    rows = [(title, *(cells.get(name, "–") for name in names)) for title, cells in lines]
     return table([*SUMMARY_COLUMNS, *names], rows) if rows else ""
 
 
@@ -120,12 +122,11 @@ def _percentiles(rounds: Sequence[YcsbRound], kind: str) -> str:
 
 
 def features(found: YcsbResults, names: Sequence[str]) -> str:
-    """Return a table with the rates of each system, and their ratios to those of the first."""
-    lines = [[name] for name in ("none", *names[1:])]
-    for row in FEATURE_ROWS:
-        rates = [per_second(found[row][name]) for name in names]
-        for line, rate in zip(lines, rates, strict=True):
-            line += [f"{rate:,.0f}", f"{rate / rates[0]:.2f}"]
+    """Return a table of each further system's rates, divided by those of the first."""
+    lines = [
+        [name, *(f"{per_second(found[row][name]) / per_second(found[row][names[0]]):.2f}" for row in FEATURE_ROWS)]
+        for name in names[1:]
+    ]
     return table(FEATURE_COLUMNS, lines)
 
 

@@ -42,7 +42,6 @@ class ClientSetup(NamedTuple):
 HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
 HTTP_LEADER = ClientSetup("HTTP, 256 connections to the leader", "http", 256, to_leader=True)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
-HTTP_FIXED = ClientSetup("HTTP, fixed rate", "http", 64, rate=2_200)
 HTTP_STEADY = ClientSetup("HTTP, steady load", "http", 400, rate=2_200, is_random=True)
 REDIS = ClientSetup("Redis, 64 connections", "redis", 64)
 REDIS_PIPELINED = ClientSetup("Redis, 64 pipelines of 16", "redis", 64, pipeline=16)
@@ -90,13 +89,19 @@ ROWS = (
     YcsbRow(REDIS_PIPELINED, "C", "stale"),
     *(YcsbRow(CLIENT, name) for name in "ABC"),
 )
+PIPELINED_READS, HTTP_READS = (YcsbRow(setup, "C", distribution="uniform") for setup in (REDIS_PIPELINED, HTTP))
+PIPELINED_WRITES, HTTP_WRITES, SINGLE_WRITES = (
+    YcsbRow(setup, PUT, distribution="uniform") for setup in (REDIS_PIPELINED, HTTP_LEADER, HTTP_SINGLE)
+)
+STEADY_LOAD = YcsbRow(HTTP_STEADY, FIXED, distribution="uniform")
 SUMMARY = {
-    YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"): "Reads/s, 64 pipelines of 16",
-    YcsbRow(HTTP, "C", distribution="uniform"): "Reads/s, 64 connections",
+    PIPELINED_READS: "Reads/s, 64 pipelines of 16",
+    HTTP_READS: "Reads/s, 64 connections",
+    STEADY_LOAD: "latency (ms), median / p99 / p99.9",
     YcsbRow(HTTP, "A"): "50% reads and 50% writes per second, 64 connections",
-    YcsbRow(HTTP_LEADER, PUT): "Writes/s, 256 connections to the leader",
-    YcsbRow(HTTP_SINGLE, PUT): "Writes/s, one connection",
-    YcsbRow(HTTP_FIXED, FIXED): "latency (ms), median / p99 / p99.9",
+    SINGLE_WRITES: "Writes/s, one connection",
+    HTTP_WRITES: "Writes/s, 256 connections to the leader",
+    PIPELINED_WRITES: "Writes/s, 64 pipelines of 16",
 }
 """The rows of the summary table, with their titles. They are measured on all stores, each of which uses its own
 protocol if it does not speak that of the row.
@@ -107,6 +112,6 @@ ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
-    YcsbRow(HTTP_STEADY, FIXED, distribution="uniform"),
+    STEADY_LOAD,
     YcsbRow(HTTP_STEADY._replace(rate=3_000), STEADY, distribution="uniform"),
 )

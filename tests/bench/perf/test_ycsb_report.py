@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
-from pathlib import Path
-
-from bench.harness import tables
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb import main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, HTTP_LEADER, HTTP_STEADY, PUT, REDIS, ROWS, SUMMARY, YcsbRow
+from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_STEADY, HTTP_WRITES, PUT, REDIS, ROWS, STEADY_LOAD, YcsbRow
 from bench.perf.ycsb.systems import SOURCE, VALKEY, SystemUnderTest
-from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
 
 NAMES = ["VaultDB", "etcd", "Redis"]
@@ -60,13 +55,13 @@ def test_versions_are_compared_by_their_medians_with_the_range_of_the_rounds() -
 
 def test_the_summary_has_the_measured_rates_and_percentiles() -> None:
     rounds = [round_of(4_000, 400), round_of(10, 10), round_of(9_000, 900)]
-    found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [round_of(20, 2)]}}
+    found = {STEADY_LOAD: {"VaultDB": rounds, "etcd": [round_of(20, 2)]}}
     assert report.tables(found, NAMES) == ""
-    found[YcsbRow(HTTP_LEADER, PUT)] = {"Redis": [round_of(0, 8)], "VaultDB": [round_of(0, 2)]}
+    found[HTTP_WRITES] = {"Redis": [round_of(0, 8)], "VaultDB": [round_of(0, 2)]}
     assert report.summary(found, NAMES).splitlines()[2:] == [
-        "| Writes/s, 256 connections to the leader | 1 | – | 4 |",
         "| Read latency (ms), median / p99 / p99.9 | 400.00 / 4000.0 / 8000.0 | 2.00 / 20.0 / 40.0 | – |",
         "| Write latency (ms), median / p99 / p99.9 | 40.00 / 400.0 / 800.0 | 0.20 / 2.0 / 4.0 | – |",
+        "| Writes/s, 256 connections to the leader | 1 | – | 4 |",
     ]
 
 
@@ -78,7 +73,7 @@ def test_a_steady_load_is_reported_by_its_latencies() -> None:
 def test_features_are_compared_with_the_first_system() -> None:
     reads, writes = ({"plain": [round_of(8)], "slow": [round_of(count)]} for count in (4, 2))
     text = report.features({YcsbRow(HTTP, "C"): reads, YcsbRow(HTTP, PUT): writes}, ["plain", "slow"])
-    assert text.splitlines()[2:] == ["| none | 4 | 1.00 | 4 | 1.00 |", "| slow | 2 | 0.50 | 1 | 0.25 |"]
+    assert text.splitlines()[2:] == ["| slow | 0.50 | 0.25 |"]
 
 
 def test_faults_name_their_row_and_system() -> None:
@@ -89,17 +84,10 @@ def test_faults_name_their_row_and_system() -> None:
     ]
 
 
-def test_the_output_fits_the_page(tmp_path: Path) -> None:
-    page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
+def test_the_tables_have_every_row_and_the_versions() -> None:
     names = ["VaultDB", SOURCE, "etcd", "Redis", VALKEY]
-    promised = {row: {name: [round_of(10, 1)] for name in names} for row in SUMMARY}
-    summary = report.summary(promised, names)
     systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in names]
-    loading = main.load_table(systems, dict.fromkeys(names, round_of(0, 20).played))
-    tables.update(page, "Comparison with etcd and Redis", f"{loading}\n\n{summary}")
+    assert "| etcd 1.0 | 1,000 |" in main.load_table(systems, dict.fromkeys(names, round_of(0, 20).played))
     found = {row: {name: [round_of(1_000)] for name in names if name != VALKEY or row.needs_waitaof} for row in ROWS}
-    tables.update(page, "YCSB", report.tables(found, names))
-    text = page.read_text(encoding="utf-8")
+    text = report.tables(found, names)
     assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(ROWS) + sum(row.needs_waitaof for row in ROWS)
-    assert "| etcd 1.0 | 1,000 |" in text
-    assert text.count("\n") == PAGES["benchmarks"].read_text(encoding="utf-8").count("\n"), "the page has the same rows"
