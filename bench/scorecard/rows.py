@@ -164,7 +164,8 @@ ROWS = (
         6,
         (CampaignRun("bench overload", quick="--seconds 20 --cases 'http writes'"),),
         "Throughput was {http_writes_goodput_percent:.0f}% of the earlier peak of {http_writes_peak_per_second:,.0f}"
-        " writes per second. The largest process used {http_writes_memory_mb_max:.0f} MB."
+        " writes per second. The largest process used {memory_mb_max:.0f} MB,"
+        " and none grew by more than {growth_mb_max:.0f} MB."
         " Latency was normal again after {http_writes_recovery_s:.0f} s.",
         has_etcd=True,
     ),
