@@ -143,8 +143,9 @@ def run(name: str, options: list[str]) -> int:
         if is_restarted:
             raise
         _restart_in_venv([name, *options])
-    if benchmark.tools and not {"-h", "--help"} & set(options):
-        subprocess.run([_ROOT / "packaging/install_tools.sh", *benchmark.tools], check=True)
+    tools = (*_OTHER_STORES, *_COMPILER) if "--comparison" in options else benchmark.tools
+    if tools and not {"-h", "--help"} & set(options):
+        subprocess.run([_ROOT / "packaging/install_tools.sh", *tools], check=True)
     # SIGTERM raises KeyboardInterrupt, so that `with` blocks stop the clusters that they have started.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.argv = [f"python -m bench {name}", *options]

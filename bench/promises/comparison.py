@@ -6,6 +6,7 @@ speed can change meanwhile, so the table shows it for each store.
 
 from __future__ import annotations
 
+import statistics
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -18,7 +19,7 @@ from bench.load.player import compile_player
 from bench.perf.ycsb import report, systems
 from bench.perf.ycsb.main import KEYS, YcsbBenchmark, timeit_ms
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import SUMMARY, YcsbRow
+from bench.perf.ycsb.rows import PUT, REDIS_PIPELINED, SUMMARY, YcsbRow
 from bench.promises import speed
 from bench.promises.report import CHECK_ERRORS, MissingTool, Overloaded, Violation
 from bench.promises.speed import Measurement
@@ -41,17 +42,23 @@ class Comparison:
         self.has_failed = False
         self._found: dict[YcsbRow, dict[str, list[YcsbRound]]] = {load: {} for load in SUMMARY}
         self._versions: dict[str, str] = {}
-        self._timeit_ms: dict[str, str] = {}
+        self._timeit_ms: dict[str, list[float]] = {}
+
+    def sample_core_speed(self, name: str = _OURS) -> None:
+        self._timeit_ms.setdefault(name, []).append(timeit_ms())
 
     def measure_vaultdb(
         self, known: Mapping[YcsbRow, Measurement], name: str = _OURS, program: Path = PROGRAM
     ) -> dict[YcsbRow, Measurement]:
         """Measure the loads that are not `known` yet, and return the results of all loads."""
         measured = dict(known)
-        self._versions[name], self._timeit_ms[name] = __version__, f"{timeit_ms():.1f}"
+        self._versions[name] = __version__
+        self.sample_core_speed(name)
         with self._step(name), speed.loaded_cluster(program) as loaded:
+            # As in the promises, the heavy writes come first, so that the other loads find the history full.
+            loaded.run(REDIS_PIPELINED, PUT, speed.WRITE_RATE_S)
             loaded.wait_until_flushed()
-            for load in (load for load in SUMMARY if load not in known):
+            for load in (load for load in reversed(SUMMARY) if load not in known):
                 with self._step(f"{name}: {SUMMARY[load]}"):
                     measured[load] = loaded.measure(load)
         for load, one in measured.items():
@@ -60,7 +67,7 @@ class Comparison:
 
     def measure_others(self) -> None:
         for name, start in _PEERS.items():
-            self._timeit_ms[name] = f"{timeit_ms():.1f}"
+            self.sample_core_speed(name)
             with self._step(name), TemporaryDirectory(prefix="vdb") as directory, start() as system:
                 self._measure_peer(system, compile_player(Path(directory)))
         if PROGRAM != ROOT:
@@ -89,6 +96,7 @@ class Comparison:
             self.has_failed = True
 
     def table(self) -> str:
-        conditions = {"Version": self._versions, "timeit (ms)": self._timeit_ms}
+        speeds = {name: f"{statistics.mean(samples):.1f}" for name, samples in self._timeit_ms.items()}
+        conditions = {"Version": self._versions, "timeit (ms)": speeds}
         rows = ([title, *(cells.get(name, "–") for name in _STORES)] for title, cells in conditions.items())
         return "\n".join([report.summary(self._found, _STORES), *map(tables.row, rows)])

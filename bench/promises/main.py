@@ -133,6 +133,8 @@ def main() -> int:
         machine, found = describe_machine(), {}
         for number, (name, check) in enumerate(checks.items(), 1):
             _progress(f"[{number}/{len(checks)}] {check.activity}.")
+            if arguments.comparison and name == "speed":
+                comparison.sample_core_speed()
             found[name] = run(check)
         rows = [row for name in arguments.only for row in found[name]]
         if arguments.json:

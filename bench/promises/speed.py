@@ -14,7 +14,7 @@ import psutil
 
 from bench.faults.process_kills import PROCESSES, wait_until_served
 from bench.harness.builds import PROGRAM
-from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
+from bench.harness.cluster import LocalCluster, wait_until
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -42,6 +42,7 @@ from bench.perf.ycsb.rows import (
     ClientSetup,
     YcsbRow,
 )
+from bench.perf.ycsb.systems import KEEP_UNUSED_CONNECTIONS
 from bench.promises.report import MissingTool, Overloaded, Result, Violation
 from bench.promises.safety import verify_overwrites
 from vaultdb.cli.data.workloads import READ, UPDATE
@@ -200,8 +201,7 @@ def loaded_cluster(program: Path = PROGRAM) -> Iterator[LoadedCluster]:
             player = compile_player(Path(directory))
         except (OSError, subprocess.CalledProcessError) as error:
             raise MissingTool("needs a C compiler (apt install gcc)") from error
-        # If the steady load falls behind, the default timeout would close the connections that it has not used yet.
-        with LocalCluster(program=program, settings={"api.body_timeout_ms": str(TIMEOUT_MS)}) as cluster:
+        with LocalCluster(program=program, settings=KEEP_UNUSED_CONNECTIONS) as cluster:
             yield LoadedCluster(cluster, player)
 
 

@@ -124,6 +124,8 @@ def main() -> int:
     options = parser.parse_args()
     if min(*options.gigabytes, options.minutes) <= 0:
         parser.error("sizes and minutes must be positive")
+    if options.update and report.HEADING not in tables.sections(options.update.read_text(encoding="utf-8")):
+        parser.error(f"{options.update} has no section {report.HEADING!r}")
     directory = options.samples or Path(tempfile.mkdtemp(prefix="trading-day-"))
     directory.mkdir(parents=True, exist_ok=True)
     runs = {}

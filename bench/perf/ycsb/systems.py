@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.harness.builds import PROGRAM, ROOT, is_compiled
-from bench.harness.cluster import LocalCluster, wait_until
+from bench.harness.cluster import TIMEOUT_MS, LocalCluster, wait_until
 from bench.harness.encrypted import CURVE, EncryptedCluster
 from bench.harness.etcd import EtcdCluster
 from bench.harness.ports import free_ports
@@ -22,6 +22,8 @@ from bench.load.dialects import Dialect, EtcdDialect, HttpDialect, RedisServerDi
 from vaultdb.files.redis_client import RedisAddress, RedisClient
 
 NODES = 5
+KEEP_UNUSED_CONNECTIONS = {"api.body_timeout_ms": str(TIMEOUT_MS)}
+"""If the steady load falls behind, the default timeout would close the connections that it has not used yet."""
 SOURCE, VALKEY = "source build", "Valkey"
 
 
@@ -59,6 +61,7 @@ def vaultdb(
     `is_encrypted`, the nodes run the default program, and encrypt their messages to each other.
     """
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
+    settings = KEEP_UNUSED_CONNECTIONS | (settings or {})
     nodes = EncryptedCluster(NODES, CURVE) if is_encrypted else LocalCluster(NODES, program=program, settings=settings)
     with nodes as cluster:
         compiled = ", compiled" if is_compiled(program) else ""
