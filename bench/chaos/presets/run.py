@@ -80,7 +80,7 @@ class PresetRun:
 
         async def repeat(step: Callable[[], Awaitable[None]]) -> None:
             while self.leaders_killed < _KILLS_MIN or monotonic_ns() < end_ns:
-                await step()
+                await asyncio.wait_for(step(), seconds + TIMEOUT_MS / 1000)  # A lock may be won only at the end.
 
         def is_due() -> bool:
             return monotonic_ns() >= due_ns and (self.leaders_killed < _KILLS_MIN or due_ns < end_ns)

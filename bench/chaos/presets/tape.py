@@ -12,13 +12,14 @@ from __future__ import annotations
 import asyncio
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from bench.chaos.presets.run import Figures, PresetRun, run_preset
 from bench.chaos.record import DONE
 from bench.chaos.transports.client import PatientClientTransport, ThreadedClientTransport
 from bench.chaos.workload.tapes import TAPE, AppendOp, ConsumerClient
 from bench.harness import results
-from bench.harness.cluster import TIMEOUT_MS
+from bench.harness.cluster import TIMEOUT_MS, kill_now
 from bench.harness.lossy_proxy import LossyProxy
 from vaultdb import AsyncClient
 
@@ -53,12 +54,20 @@ async def preset(run: PresetRun, options: Namespace) -> Figures:
         consumers.append(asyncio.create_task(ConsumerClient(transport.client, workload, run.record).run(stopping)))
     writers = [PatientClientTransport(run.addresses, run.rng) for _ in range(options.writers)]
     client, outcomes, per_round = writers[0].client, run.record.outcomes, options.trades / options.kills
+
+    def has_appended(rounds: float) -> bool:
+        return bool(outcomes["Append", DONE] >= rounds * per_round)
+
     for first in range(options.kills):
+        leader = await asyncio.to_thread(run.cluster.leader_of_all)
+        pids = await asyncio.to_thread(run.cluster.pids, leader)
         appends = (AppendOp(TAPE, f"trade-{trade}", 0) for trade in range(first, options.trades, options.kills))
         run.start(run.send(writer, appends) for writer in writers * _CALLS_PER_WRITER)
-        await run.wait(lambda: outcomes["Append", DONE] >= (run.leaders_killed + 0.5) * per_round)
+        run.leaders_killed += await run.wait(partial(has_appended, first + 0.5))  # Only a kill during appends counts.
+        kill_now(pids)
         disconnection = asyncio.wait_for(_disconnect_consumer(client, proxies), TIMEOUT_MS / 1000)
-        await asyncio.gather(disconnection, run.kill_leader(), run.wait())
+        await asyncio.gather(disconnection, run.wait())
+        await asyncio.to_thread(run.cluster.restart, leader)
     async with asyncio.timeout(TIMEOUT_MS / 1000):
         while (await client.consumers(TAPE))[0].lag:
             await asyncio.sleep(_POLL_S)

@@ -72,7 +72,9 @@ class RedisPyClient:
                 command = ExchangeOp(WATCHED, mark, str(value), str(value + 1))
                 operation = RecordedOp(self._workload.client, command, monotonic_ns())
                 pipeline.multi()  # type: ignore[no-untyped-call]
-                await pipeline.set(WATCHED, command.value).set(mark, command.value).execute()
+                for key in (WATCHED, mark):
+                    await pipeline.set(key, command.value)  # This only queues the command.
+                await pipeline.execute()
                 operation.returned_ns, operation.output = monotonic_ns(), True
         except RedisError as error:
             is_conflict = isinstance(error, WatchError) and str(error) == _KEY_CHANGED
