@@ -35,7 +35,7 @@ _PROGRAMS = (
 
 def require(*programs: str) -> None:
     if missing := [name for name in programs if shutil.which(name, path=PATH) is None]:
-        pytest.skip(f"{', '.join(missing)} not found (make release-tools)")
+        pytest.skip(f"{', '.join(missing)} not found (make tools installs Helm, make release-tools the rest)")
 
 
 @contextlib.contextmanager
