@@ -110,7 +110,7 @@ check: $(VENV)/dev.stamp ## run the linter, the formatter's check and the type c
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# See docs/measurements/reliability.md. SEED=<number> repeats the faults of an earlier run.
+# See `python -m bench chaos --help`. SEED=<number> repeats the faults of an earlier run.
 SEED ?=
 MINUTES ?=
 chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)

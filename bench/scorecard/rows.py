@@ -161,7 +161,7 @@ ROWS = (
         12,
         "Clients send three times the peak load while a follower is stopped",
         "at least 70% of peak throughput and at most 256 MB per process; excess requests are rejected",
-        6,
+        12,
         (CampaignRun("bench overload", quick="--seconds 20 --cases 'http writes'"),),
         "Throughput was {http_writes_goodput_percent:.0f}% of the earlier peak of {http_writes_peak_per_second:,.0f}"
         " writes per second. The largest process used {memory_mb_max:.0f} MB,"
