@@ -34,9 +34,14 @@ PATIENT = f"--timeout {PATIENCE_S}s --set hookTimeoutSeconds={PATIENCE_S - 30}" 
     f",config.{name}={value}" for name, value in TIMEOUTS.items()
 )
 MEMBERS = """
-cd /etc/vaultdb/keys 2>/dev/null && set -- --cacert ca.crt -H "Authorization: Bearer $(cat token)" && s=s
-curl --silent --fail --retry 100 --retry-delay 2 --retry-all-errors "$@" http$s://localhost:11000/cluster/members
+for _ in $(seq 100); do
+  cd /etc/vaultdb/keys 2>/dev/null && set -- --cacert ca.crt -H "Authorization: Bearer $(cat token)" && s=s
+  curl --silent --show-error --fail "$@" http$s://localhost:11000/cluster/members && exit
+  sleep 2
+done
+exit 1
 """
+"""Each attempt reads the token again, because the sidecar may copy a new one only after the hook has finished."""
 WRITER = """
 import itertools, time
 from vaultdb import Client
@@ -217,6 +222,7 @@ def check_notes(kubernetes: Kubernetes, notes: str) -> None:
 
 def check_isolation(kubernetes: Kubernetes) -> None:
     """A node's container has its own secrets only, and a token that cannot read keys or create tokens."""
+    kubernetes.wait_until(lambda: "Copied token." in kubernetes.log("vaultdb-1", "copy-keys"), "node1 has its token")
     keys = secret(kubernetes, "vaultdb-keys")
     files = "find /etc /var /tmp -type f -size -8k -readable -not -path '/etc/alternatives/*' -exec cat {} +"
     for container, expected in (("node", r"node1\."), ("copy-keys", r"node\d\.")):
