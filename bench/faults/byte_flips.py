@@ -159,8 +159,8 @@ class NodeFlips:
             self._stop(node)
             kind, damage = self._damage(node)
             outcome, message = self._start_and_read(node, goal)
-        if outcome is FlipOutcome.HARMLESS and not self._same_state():
-            outcome, message = FlipOutcome.WRONG, "its state is not the others'"
+        if outcome is FlipOutcome.HARMLESS:
+            outcome, message = self._compare_state(node, damage)
         name = damage.path.relative_to(self._cluster.directory)
         print(f"flip {number:3}  {kind:8} {name} at {damage.offset}: {outcome}{message and ': '}{message}", flush=True)
         if outcome in (FlipOutcome.WRONG, FlipOutcome.STUCK):
@@ -281,12 +281,17 @@ class NodeFlips:
                 violations.append(f"{key} is {response.body.decode()[:16]!r}")
         connection.close()
 
-    def _same_state(self) -> bool:
-        try:
-            self._cluster.digests(within_ms=_SETTLES_WITHIN_MS)
-        except TimeoutError:
-            return False
-        return True
+    def _compare_state(self, node: int, damage: Damage) -> tuple[FlipOutcome, str]:
+        """Return the outcome for a node that has served only correct values.
+
+        The state hash does not cover the history, so the scrubber or a compaction may find the damage only now.
+        """
+        if not (differences := self._cluster.differing_states(within_ms=_SETTLES_WITHIN_MS)):
+            return FlipOutcome.HARMLESS, ""
+        seen = view.probe_node(self._config.node(node))
+        if seen.supervisor is None and seen.failure and damage.path.name in seen.failure:
+            return FlipOutcome.REFUSED, seen.failure
+        return FlipOutcome.WRONG, f"{differences[0]}; the node's last failure: {seen.failure or 'none'}"
 
     def _repair(self, node: int, kind: str, damage: Damage, outcome: FlipOutcome) -> None:
         """Repair the node. Returns when all nodes serve and have the same state."""
