@@ -203,6 +203,7 @@ def sweep(request, monkeypatch):
         before, tried = set(threading.enumerate()), _tried.setdefault((kind, fault, is_native), set())
         with closing(Program(address, kind, fault, is_native, monkeypatch)) as program:
             program.other.delete_range(everything=True)
+            program.other.using(timeout_s=PATIENCE_S).history("any")  # This waits for the purges of earlier tests.
             program.run(scenario, None)  # This connects, and loads modules.
             points = program.run(scenario, None).points
             random.Random(1).shuffle(points)
@@ -285,6 +286,7 @@ def test_a_sample_of_the_points(sweep, request, scenario, kind, fault):
 
 @pytest.mark.long
 @pytest.mark.release
+@pytest.mark.timeout(1_200)  # A case can take minutes. This also makes the file, which is the longest, start first.
 @pytest.mark.parametrize("is_native", [False, True], ids=["http", "native"])
 @pytest.mark.parametrize(("scenario", "kind", "fault"), CASES)
 def test_all_points(sweep, scenario, kind, fault, is_native):
