@@ -159,8 +159,10 @@ class NodeFlips:
             self._stop(node)
             kind, damage = self._damage(node)
             outcome, message = self._start_and_read(node, goal)
-        if outcome is FlipOutcome.HARMLESS:
-            outcome, message = self._compare_state(node, damage)
+        if outcome is FlipOutcome.HARMLESS and (
+            differences := self._cluster.differing_states(within_ms=_SETTLES_WITHIN_MS)
+        ):
+            outcome, message = FlipOutcome.WRONG, differences[0]
         name = damage.path.relative_to(self._cluster.directory)
         print(f"flip {number:3}  {kind:8} {name} at {damage.offset}: {outcome}{message and ': '}{message}", flush=True)
         if outcome in (FlipOutcome.WRONG, FlipOutcome.STUCK):
@@ -224,6 +226,7 @@ class NodeFlips:
         try:
             self._wait_until_applied(node, goal)
             asyncio.run(self._read_all(node, violations))
+            self._wait_until_scrubbed(node)
             digest = self._cluster.request(node, "GET", "/digest", timeout_s=30.0)
             error_message = "" if digest.status == 200 else f"/digest answered {digest.status}: {digest.body.decode()}"
         except (Unavailable, Unknown, TimeoutError) as error:
@@ -281,17 +284,13 @@ class NodeFlips:
                 violations.append(f"{key} is {response.body.decode()[:16]!r}")
         connection.close()
 
-    def _compare_state(self, node: int, damage: Damage) -> tuple[FlipOutcome, str]:
-        """Return the outcome for a node that has served only correct values.
-
-        The state hash does not cover the history, so the scrubber or a compaction may find the damage only now.
-        """
-        if not (differences := self._cluster.differing_states(within_ms=_SETTLES_WITHIN_MS)):
-            return FlipOutcome.HARMLESS, ""
-        seen = view.probe_node(self._config.node(node))
-        if seen.supervisor is None and seen.failure and damage.path.name in seen.failure:
-            return FlipOutcome.REFUSED, seen.failure
-        return FlipOutcome.WRONG, f"{differences[0]}; the node's last failure: {seen.failure or 'none'}"
+    def _wait_until_scrubbed(self, node: int) -> None:
+        """Wait until the node has verified its whole database. Neither reads nor the state hash cover the history."""
+        deadline_ns = deadline_after_ms(_SETTLES_WITHIN_MS)
+        while not ((storage := self._cluster.status(node)["storage"]) and storage["scrub"]["passes_total"]):
+            if ms_until(deadline_ns) < 0:
+                raise TimeoutError(f"node{node} did not verify its database within {_SETTLES_WITHIN_MS} ms")
+            sleep_ms(_POLL_MS)
 
     def _repair(self, node: int, kind: str, damage: Damage, outcome: FlipOutcome) -> None:
         """Repair the node. Returns when all nodes serve and have the same state."""
