@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from vaultdb.client import AsyncClient, Client
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 __all__ = ["AsyncClient", "Client", "__version__"]
 
 

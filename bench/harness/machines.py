@@ -31,7 +31,7 @@ SPARES = 2
 """The default number of hosts without a node, for clusters that grow."""
 RELEASED = "d98ede6"
 """The commit of release 0.1.0, for upgrades and downgrades that span all releases."""
-PREVIOUS_RELEASE = "a2607f0e"
+PREVIOUS_RELEASE = "99db4018"
 """The commit of the latest release, from which every chaos run upgrades."""
 DISK_BYTES = 192 * MIB
 _NO_RESTART_CODES = {2, ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG}
