@@ -53,6 +53,9 @@ GROUPS = {
         "collections": Benchmark(
             "perf.collections", "commands on large collections, beside Redis", (*_OTHER_STORES[1:], *_COMPILER)
         ),
+        "pipelines": Benchmark(
+            "perf.pipelines", "mixed Redis pipelines, beside Valkey and Redis", (*_OTHER_STORES[1:], *_COMPILER)
+        ),
         "software": Benchmark("software.speed", "third-party Redis programs, beside Redis", _OTHER_STORES[1:]),
         "software-queues": Benchmark("software.queue_rates", "four job queues, with two ways of storing large hashes"),
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),

@@ -81,7 +81,7 @@ def test_only_an_abandoned_pipeline_ends_at_a_failure_of_the_node(error: Any, ha
     async def scenario() -> None:
         client = PatientClient()
         client.node.refusal = error
-        client.send(("SET", "a", "text"), ("INCR", "a"), ("RPUSH", "later", 1))
+        client.send(("SET", "a", "text"), ("INCR", "a"), ("SELECT", 0), ("RPUSH", "later", 1))
         client.node.refusal = None
         if has_left:
             client.protocol.connection_lost(None)

@@ -69,7 +69,7 @@ def test_a_command_sees_what_those_before_it_did() -> None:
             await turns()
         answered = replies_of(client.client.received)
         assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
-        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read", "write", "read"]
+        assert [kind for kind, _ in client.node.messages] == ["read", "read", "write", "read"]
 
     scenario(run)
 

@@ -169,7 +169,7 @@ def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
             await turns(100)
             assert (node.failing_checks, idle.client.is_closed) == (0, False)
         node.is_paused = True
-        await writer.ask(("SET", "a", 1), ("APPEND", "a", 2))
+        await writer.ask(("SET", "a", 1), ("SELECT", 0), ("APPEND", "a", 2))
         node.failing_checks = 1_000
         await turns(100)
         assert [one.client.is_closed for one in (idle, writer, stale)] == [True, False, False]

@@ -224,7 +224,7 @@ class Node(KeyAccess, Administration, Protocol):
 class Gate(Protocol):
     """The turns, holds and blocked pops of the cluster. `WriteGate` implements it, and documents the members."""
 
-    turn_listeners: dict[int, Callable[[], None]]
+    turn_listeners: dict[int, Callable[[list[int]], None]]
     acquiring: dict[bytes, asyncio.Event]
     awaited_keys: frozenset[bytes]
 

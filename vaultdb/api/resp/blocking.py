@@ -7,6 +7,11 @@ wakes it, and a change of leader goes unnoticed. A waiter is registered before i
 A pop that has waited for _REGISTER_S also registers a ticket with the cluster (kv/waiting/waiters.py), which then
 serves it before all later pops. Registering every pop at once would cost a busy queue another log entry for each job.
 
+In its turn, a pop also executes those of this node that are next in line, so that they share its commit.
+
+A change wakes only as many waiters as can use it. For a stream, that is at first one waiter of each consumer group,
+and of each set of equal XREADs. A waiter that leaves passes on what it has not used.
+
 A try that has been proposed cannot be cancelled. A timeout therefore takes effect only once its outcome is known, and
 an unknown outcome is reported, not retried.
 """
@@ -15,15 +20,16 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
-from itertools import chain, islice
+from collections.abc import Callable, Hashable, Iterable
+from itertools import chain, islice, takewhile
 from typing import Protocol
 
 from vaultdb import limits
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node, UnrestrictedNode
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, NoGroup, Reply, TryAgain
+from vaultdb.api.resp.pipeline import failure_reply
+from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, NoGroup, Reply, StreamsReply, TryAgain
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
 from vaultdb.api.resp.txn.tickets import Ticket
@@ -41,7 +47,7 @@ _REGISTER_S = 0.1
 _REGISTRATION_S = 60
 """The lifetime of a registration, which is renewed after a third of that time."""
 _LOST_TURN_S = 0.5
-"""A registered waiter is woken by its turn. In case that notice is lost, it also tries this long after a change."""
+"""A registered waiter is woken by its turn. In case that is lost, the oldest also tries this long after a change."""
 _WOKEN_TICKETS_MAX = 8
 """A change wakes at most this many waiters that try with their own tickets, because they compete with each other. The
 pops of those wake the next ones.
@@ -67,6 +73,12 @@ class Waiter:
     def __init__(
         self, session: TxnSession, command: BlockingCommand, call: CommandCall, has_hung_up: Callable[[], bool]
     ) -> None:
+        self.node: Node | None = None
+        """The node through which it tries, while it is asleep. Another waiter may then execute it."""
+        self.shared: asyncio.Future[Reply] | None = None
+        """The result of a try that another waiter has begun for it."""
+        self.further_readers: int | None = 0
+        """After a stream has been read, the number of waiters of the same audience that would find an entry too."""
         self._has_hung_up = has_hung_up
         self.session = session
         self.call = call._replace(execute=self._execute, is_withdrawn=self._is_withdrawn)
@@ -94,10 +106,22 @@ class Waiter:
         self.is_due = True
         self._wakeup.set()
 
-    def on_change(self) -> None:
-        if self.ticket is None or not self.ticket.expects_turn:
-            self.wake()
-        elif not self.is_due:
+    @property
+    def expects_turn(self) -> bool:
+        return self.ticket is not None and self.ticket.expects_turn
+
+    @property
+    def audience(self) -> Hashable:
+        return self if self.blocked is None else self.blocked.audience
+
+    def share_try(self) -> asyncio.Future[Reply]:
+        """Let another waiter execute this one, which must be asleep, and return the future for the reply."""
+        self.node, self.shared = None, asyncio.get_running_loop().create_future()
+        self._wakeup.set()
+        return self.shared
+
+    def wake_later(self) -> None:
+        if not self.is_due:
             self.is_due = True
             asyncio.get_running_loop().call_later(_LOST_TURN_S, self._wakeup.set)
 
@@ -113,14 +137,17 @@ class Waiter:
     def writable(self, keys: list[bytes]) -> list[bytes]:
         return keys if self._principal is None else [*filter(self._principal.rights.may_write, keys)]
 
-    async def sleep(self) -> None:
-        """Wait until there may be something to do."""
+    async def sleep(self, node: Node) -> Reply:
+        """Wait until there may be something to do. Return the reply of a shared try, or Blocked."""
         loop = asyncio.get_running_loop()
         timer = None if self._principal is None else loop.call_later(_TOKEN_CHECK_S, self._wakeup.set)
+        self.node = node
         await self._wakeup.wait()
         self._wakeup.clear()
         if timer is not None:
             timer.cancel()
+        shared, self.node, self.shared = self.shared, None, None
+        return self.blocked if shared is None else await shared
 
     async def check_token(self) -> None:
         """Raise Unauthorized if the token is no longer valid, or Unavailable if that cannot be known now."""
@@ -202,14 +229,53 @@ class BlockedClients:
         was_due, waiter.is_due, reply = waiter.is_due, False, None
         try:
             ticket = waiter.usable_ticket
-            reply = await self._transactions.execute_with_ticket(node, waiter.session, waiter.call, ticket)
+            is_overlooked = ticket is not None and ticket.expects_turn and not ticket.is_in_line
+            if (reply := await self._try_with_followers(node, waiter)) is None:
+                (reply,) = await self._transactions.execute_with_ticket(node, waiter.session, [waiter.call], ticket)
+            if type(reply) is StreamsReply:
+                waiter.further_readers = reply.further_readers
+            elif is_overlooked and type(reply) is not Blocked:  # The cluster may have dropped this node's waiters.
+                for other in self._rivals(waiter):
+                    other.register_soon()
             return reply
         finally:
             # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
             if type(reply) is Blocked:
                 waiter.is_due |= was_due and waiter.final_reply is not None
-            elif type(reply) not in (list, bytes) or (waiter.blocked and len(waiter.blocked.keys) > 1):
+            elif type(reply) not in (list, bytes, StreamsReply) or (waiter.blocked and len(waiter.blocked.keys) > 1):
                 waiter.is_due |= was_due
+
+    def _rivals(self, waiter: Waiter) -> list[Waiter]:
+        """Return the waiters with a ticket that compete with a blocked one for its first key."""
+        keys = () if waiter.blocked is None else waiter.blocked.keys[:1]
+        return [one for key in keys for one in self._waiters[key][waiter.kind] if one.ticket and one is not waiter]
+
+    async def _try_with_followers(self, node: Node, waiter: Waiter) -> Reply:
+        """Execute a waiter and those that can share its turn. Return its reply, or None if it must try alone."""
+        if (ticket := waiter.usable_ticket) is None or not ticket.followers:
+            return None
+        by_number = {one.ticket.number: one for one in self._rivals(waiter) if one.ticket is not None}
+        next_in_line, ticket.followers = [by_number[number] for number in ticket.followers if number in by_number], []
+        session = waiter.session
+        followers = [
+            *takewhile(lambda one: one.node is node and one.session.protocol == session.protocol, next_in_line)
+        ]
+        if not followers:
+            return None
+        futures, calls = [one.share_try() for one in followers], [one.call for one in (waiter, *followers)]
+        replies: list[Reply] = [None, *[one.blocked for one in followers]]
+        try:
+            replies = await self._transactions.execute_with_ticket(node, session, calls, ticket)
+        except (Rejected, CommandError):  # Nothing was done, and the cause may lie in a follower.
+            pass
+        except Exception as error:  # noqa: BLE001  it is passed to the clients
+            replies = [failure_reply(None, error)] * len(calls)
+        finally:
+            for follower, future, reply in zip(followers, futures, replies[1:], strict=True):
+                follower.session.revision = max(follower.session.revision, session.revision)
+                if not future.done():
+                    future.set_result(reply)
+        return replies[0]
 
     async def _wait(self, node: Node, waiter: Waiter, timeout_ms: int) -> Reply:
         if self._reader is None:
@@ -220,7 +286,8 @@ class BlockedClients:
         renewal = loop.call_later(_REGISTER_S, waiter.register_soon) if keys else None
         try:
             while waiter.final_reply is None:
-                await waiter.sleep()
+                if type(reply := await waiter.sleep(node)) is not Blocked:
+                    return reply
                 await loop_slices.checkpoint(_JOB)
                 if waiter.final_reply is not None:
                     break
@@ -260,16 +327,27 @@ class BlockedClients:
             del self._waiters[key][waiter.kind][waiter]
             if not any(self._waiters[key].values()):
                 del self._waiters[key]
-            elif waiter.is_due and waiter.kind != _STREAM:
-                self._wake(key, waiter.kind, 1)
+            elif waiter.kind == _STREAM:
+                count = waiter.further_readers if waiter.further_readers != 0 else int(waiter.is_due)
+                audience = (one for one in self._waiters[key][_STREAM] if one.audience == waiter.audience)
+                for other in islice(audience, count):
+                    other.wake()
+            elif waiter.is_due:
+                self._wake(key, waiter.kind, 1 if waiter.blocked is None else waiter.blocked.count)
 
-    def _wake(self, key: bytes, kind: str, count: int | None) -> None:
-        tickets = 0
-        for waiter in islice(self._waiters[key].get(kind, ()), count):
-            waiter.on_change()
-            tickets += waiter.usable_ticket is not None
-            if tickets == _WOKEN_TICKETS_MAX:
+    def _wake(self, key: bytes, kind: str, elements: int) -> None:
+        """Wake the oldest waiters that would take this many elements. The cluster wakes those that are registered."""
+        tickets, has_registered = 0, False
+        for waiter in self._waiters[key].get(kind, ()):
+            if elements <= 0 or tickets == _WOKEN_TICKETS_MAX:
                 break
+            elements -= 1 if waiter.blocked is None else waiter.blocked.count
+            if not waiter.expects_turn:
+                waiter.wake()
+                tickets += waiter.usable_ticket is not None
+            elif not has_registered:
+                waiter.wake_later()
+                has_registered = True
 
     async def _follow_history(self) -> None:
         position: int | None = None
@@ -303,7 +381,8 @@ class BlockedClients:
         return revision
 
     def _on_change(self, key: bytes, value: bytes | None) -> None:
-        """Wake at most one waiter per element. Any change may concern all readers of a stream, even its deletion."""
-        self._wake(key, _STREAM, None)
-        if (summary := parse_summary(value)) is not None:
+        """Wake at most one waiter per element. Any change may concern the readers of a stream, even its deletion."""
+        for waiter in {one.audience: one for one in reversed(self._waiters[key].get(_STREAM, {}))}.values():
+            waiter.wake()
+        if (summary := parse_summary(value)) is not None and summary.kind != _STREAM:
             self._wake(key, summary.kind, summary.length)

@@ -30,7 +30,7 @@ from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, in_database, lo
 from vaultdb.api.resp.databases import STALE_DATABASE
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.long_replies import is_long, send_in_slices
-from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, is_mergeable, take_mergeable
+from vaultdb.api.resp.merging import PIPELINE_JOB, STEP_COMMANDS, MergedRequests, is_mixed
 from vaultdb.api.resp.monitor import report
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import COMMANDS_MAX, KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
@@ -40,6 +40,7 @@ from vaultdb.api.resp.replies import (
     WRONG_PORT_RESPONSE,
     CommandError,
     EncodedReply,
+    LimitExceeded,
     RefusalReply,
     Reply,
     encode,
@@ -47,7 +48,7 @@ from vaultdb.api.resp.replies import (
     status_of,
 )
 from vaultdb.api.resp.session import RedisSession
-from vaultdb.api.resp.txn.attempt import TxnOutcome, TxnResult
+from vaultdb.api.resp.txn.attempt import MustSplit, TxnOutcome, TxnResult
 from vaultdb.api.resp.txn.batches import MergeLimit, may_succeed_in_parts
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.pages import TransactionNeeded
@@ -70,6 +71,8 @@ _GET = (b"GET", b"get")
 _SET = (b"SET", b"set")
 _NO_REQUEST: RespRequest = []
 _GET_REQUEST: RespRequest = [b"GET", b"key"]
+_FEW_REQUESTS, _UNMERGED_OPERATIONS = 4, 16
+"""If even this few merged requests conflict or take too long, the next operations do not merge any."""
 _WRAPPER_WORDS = {"vault.once": 4, "vault.idempotent": 2}
 """For each command that wraps another command, the number of words in the request before the wrapped command's name."""
 
@@ -105,8 +108,6 @@ class CommandDispatcher:
         self.latest_request: RespRequest | None = None
         """The first request of the latest operation, until the connection takes it for CLIENT LIST."""
         self._monitors = session.server.monitors
-        self._requeued = 0
-        """How many of the first waiting requests the monitors have been sent already."""
         self._node: Node | None = node
         """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
         or the token cannot be checked.
@@ -128,6 +129,10 @@ class CommandDispatcher:
         self._gets_in_flight = 0
         """The number of GETs in the read that `_try_gets` or `try_fast_gets` has started."""
         self._merge_limit = MergeLimit(COMMANDS_MAX)
+        self._unmerged = 0
+        """The number of upcoming operations for which no requests are merged."""
+        self._must_merge = False
+        """Whether the latest batch has ended where merged requests could have continued."""
         self._task: asyncio.Future[None] | None = None
         """The task of the running operation, if it has one. The event loop keeps only a weak reference to it."""
 
@@ -159,8 +164,11 @@ class CommandDispatcher:
             # Within MULTI, without replies, or while subscribed, commands behave differently, so no fast path applies.
             is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
             node = None if is_special or self._monitors else self._node
-            if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
+            if count > 1 and self._should_merge():
+                self._merge()
+            elif node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
                 self._fill_batch(PipelineBatch(session), count, is_unrestricted=node is not None)
+                self._unmerged = max(0, self._unmerged - 1)
             if self.is_in_flight:
                 self._first_request, self._started_ns = first, monotonic_ns()
 
@@ -195,6 +203,7 @@ class CommandDispatcher:
             dequeue()
         if session.has_quit:
             waiting.clear()
+        self._must_merge = batch.has_too_many_reads
         if batch.needs_node:
             self._load.write_requests += len(batch.writes)
             assert self._node is not None, "internal error: a command was dispatched before login"
@@ -276,6 +285,9 @@ class CommandDispatcher:
             return batch.add_plan(command, plan, self._node.commands_in_use)
         if batch.replies:
             return False
+        if len(self.waiting) > 1 and not self._unmerged and type(command) is KeyCommand and not command.blocks:
+            self._merge()
+            return False
         if isinstance(command, NodeCommand):
             self._task = asyncio.ensure_future(self._run_node_handler(command, arguments))
         else:
@@ -292,39 +304,67 @@ class CommandDispatcher:
             if not self._may_block:
                 waiter.end(CANCELLED)
             self._task = asyncio.ensure_future(self._run_blocking(node, waiter))
-        elif len(self.waiting) > 1 and is_mergeable(command):
-            self._task = asyncio.ensure_future(self._begin_merged(node, call))
         else:
-            callback = partial(self._on_transaction_done, [call])
-            self.session.server.transactions.begin(node, self.session, [call], callback)
+            self.session.server.transactions.begin(node, self.session, call, partial(self._on_transaction_done, call))
 
-    async def _begin_merged(self, node: Node, first: CommandCall) -> None:
-        calls = await take_mergeable(first, self.waiting, self.session, self._merge_limit.count)
-        self._load.write_requests += sum([call.writes for call in calls[1:]])
-        for call in calls[1:] if self._monitors else ():
-            self._report([*call.request])
-        callback = partial(self._on_transaction_done, calls)
+    def _on_transaction_done(self, call: CommandCall, outcome: TxnOutcome) -> None:
+        if isinstance(outcome, TxnResult):
+            self._finish_transaction(self._observed(outcome, [call]))
+        else:
+            assert isinstance(outcome, Exception), "internal error: a single command was split"
+            self._finish([failure_reply(None, outcome)])
+
+    def _observed(self, result: TxnResult, calls: list[CommandCall]) -> list[Reply]:
+        """Return the replies of a transaction, after counting the refusals among them."""
+        assert result.replies is not None, "internal error: a transaction without WATCH was aborted"
+        if RefusalReply in map(type, result.replies):
+            self._unsupported.observe(result.replies, [call.request for call in calls], self._load)
+        return result.replies
+
+    def _should_merge(self) -> bool:
+        session = self.session
+        if self._unmerged or session.queue is not None or (session.subscriber.count and session.protocol == 2):
+            return False
+        return self._node is not None and (self._must_merge or is_mixed(self.waiting))
+
+    def _merge(self) -> None:
+        assert self._node is not None, "internal error: a command was dispatched before login"
+        self.is_in_flight, self._must_merge = True, False
+        self._task = asyncio.ensure_future(self._begin_merged(self._node))
+
+    async def _begin_merged(self, node: Node) -> None:
+        merged = MergedRequests(self.session, node, self.waiting)
+        if not await merged.take(max(2, self._merge_limit.count)):
+            self._unmerged = 1
+            self._resume()
+            return
+        callback = partial(self._on_merged_done, merged)
         try:
-            self.session.server.transactions.begin(node, self.session, calls, callback)
+            self.session.server.transactions.begin_merged(node, self.session, merged.calls, callback)
         except Exception as error:  # noqa: BLE001  it is passed to the client
             callback(error)
 
-    def _on_transaction_done(self, calls: list[CommandCall], outcome: TxnOutcome) -> None:
+    def _on_merged_done(self, merged: MergedRequests, outcome: TxnOutcome) -> None:
         if isinstance(outcome, TxnResult):
-            assert outcome.replies is not None, "internal error: a transaction without WATCH was aborted"
             self._merge_limit.on_success()
-            if RefusalReply in map(type, outcome.replies):
-                self._unsupported.observe(outcome.replies, [call.request for call in calls], self._load)
-            self._finish_transaction(outcome.replies)
-        elif len(calls) > 1 and may_succeed_in_parts(outcome):
-            self._merge_limit.on_refusal(len(calls))
-            self._load.write_requests -= sum([call.writes for call in calls])
-            self.waiting.extendleft([list(call.request) for call in calls[::-1]])
-            self._requeued += len(calls) if self._monitors else 0
+            replies = merged.answer(self._observed(outcome, merged.calls))
+        elif may_succeed_in_parts(outcome):
+            count = len(merged.requests)
+            # An endless script would use its whole time again in each half.
+            self._merge_limit.on_refusal(1 if merged.scripts and isinstance(outcome, LimitExceeded) else count)
+            if count <= _FEW_REQUESTS:
+                self._unmerged = _UNMERGED_OPERATIONS if isinstance(outcome, MustSplit) else count // 2
+            merged.give_back(0)
             self._resume()
+            return
         else:
-            assert isinstance(outcome, Exception), "internal error: a single command was split"
-            self._finish([failure_reply(None, outcome)] * len(calls))
+            assert isinstance(outcome, Exception), "internal error: merged requests have no outcome"
+            replies = merged.fail(failure_reply(None, outcome))
+        for request in merged.requests:
+            self._load.write_requests += request.writes
+            for words in request.sent if self._monitors else ():
+                self._report(words)
+        self._finish_transaction(replies)
 
     async def _run_blocking(self, node: Node, waiter: Waiter) -> None:
         try:
@@ -475,11 +515,12 @@ class CommandDispatcher:
 
     def _report(self, request: RespRequest) -> None:
         """Send a request to the monitors, unless it is unknown or its client has not logged in."""
-        if not self._monitors:
-            self._requeued = 0
-        elif self._requeued:
-            self._requeued -= 1
-        elif self._node is not None and request[0].upper() in COMMANDS and request[0].upper() != b"MONITOR":
+        if (
+            self._monitors
+            and self._node is not None
+            and (name := request[0].upper()) in COMMANDS
+            and name != b"MONITOR"
+        ):
             report(self._monitors, self.session.key_database, self.session.address, request)
 
     def _log_slow(self, status: int) -> None:

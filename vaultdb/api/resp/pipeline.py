@@ -6,7 +6,8 @@ must find it set. So the writes of a batch are proposed in one message, and its 
 finished. They are served from one state, so that a later read never sees an older state than an earlier one.
 
 A write that follows a read would need another commit. To save that, a few reads between two writes are proposed with
-them, as transactions that only this node executes (kv/machine.py).
+them, as transactions that only this node executes (kv/machine.py). Pipelines with more such reads, or
+with requests that read first, are left to merging.py.
 """
 
 from __future__ import annotations
@@ -71,6 +72,8 @@ class PipelineBatch:
         """Whether the batch has a read or a write."""
         self.is_full = False
         """Whether no more commands may be added."""
+        self.has_too_many_reads = False
+        """Whether it has ended only because no more reads fit between its writes."""
         self._session = session
         self._remaining_bytes = _WRITE_BYTES_MAX
         self._reply_bytes = 0
@@ -96,6 +99,7 @@ class PipelineBatch:
                 return False
             if self._reads:
                 if not self._may_propose_reads(commands_in_use):
+                    self.has_too_many_reads = bool(self.writes)
                     return False
                 self._reads_between += len(self._reads)
                 self.writes += self._reads

@@ -13,7 +13,7 @@ The first word of an error is a code for programs:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
@@ -24,6 +24,7 @@ from vaultdb.errors import (
     InsufficientStorage,
     NotANumber,
     OutOfRange,
+    Rejected,
     TooLarge,
     TooMuchAtOnce,
     Unauthorized,
@@ -77,6 +78,9 @@ class PairsReply(list[Reply]):
 class StreamsReply(PairsReply):
     """Alternating keys and their entries: a map in RESP3, and an array of pairs in RESP2."""
 
+    further_readers: int | None = None
+    """How many more such requests would find an entry, or None if all would."""
+
 
 class CommandError(Exception):
     """A command failed without any effect. The message is sent to the client, and begins with the error code."""
@@ -124,6 +128,10 @@ class Blocked(NamedTuple):
     """The reply inside MULTI and scripts, where nothing waits."""
     arguments: list[bytes] | None = None
     """The arguments for later runs, if they differ."""
+    count: int = 1
+    """The number of elements that a pop takes at most."""
+    audience: Hashable = None
+    """Equal for the readers of streams that would find the same entries."""
 
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -209,6 +217,16 @@ def error_reply(exception: Exception) -> EncodedReply:
     if isinstance(exception, VaultError):
         return error(f"{error_code(exception)} {exception}")
     return error(_INTERNAL_ERROR)
+
+
+def reply_or_error(handler: Callable[..., Reply], *arguments: object) -> Reply:
+    """Call `handler` and return its reply or its error reply. One failed command does not fail the rest of a
+    transaction.
+    """
+    try:
+        return handler(*arguments)
+    except (CommandError, Rejected) as refusal:
+        return error_reply(refusal)
 
 
 def _refusal_reply(exception: Exception) -> RefusalReply:

@@ -91,6 +91,7 @@ class WaitingLine:
         """The latest tickets whose turn has begun. This is not part of the replicated state."""
         self._announcements: deque[HoldOperand] = deque(maxlen=WAITERS_MAX)
         self._waiters = WaiterTable(state)
+        self.followers = self._waiters.followers
         self.reload()
 
     def reload(self) -> None:
@@ -151,9 +152,13 @@ class WaitingLine:
         count, body = (0, [False, []]) if execute is None else execute()
         succeeded, _ = body
         self._announcements.append(HoldOperand(operand.instance_id, operand.number) if succeeded else operand)
+        self.after_write(count, ops)
+        return count, body
+
+    def after_write(self, count: int, ops: list[Any]) -> None:
+        """Call the waiters of the keys that a transaction has filled without a turn. It has changed `count` keys."""
         if count and self._waiters.by_id:
             self._store(self._call_waiters([*self._tickets], _stored_keys(ops)))
-        return count, body
 
     def register(self, operand: WaitOperand) -> _Outcome:
         """Register a waiter, whose ticket leaves the line because it has found nothing. This can fail."""
@@ -201,9 +206,11 @@ def may_bring_news(packed: bytes) -> bool:
     return _PACKED_HOLD in packed or _PACKED_WAIT in packed
 
 
-def turn_notice(number: int) -> Result:
-    """Return the result that tells the api process that the turn of its ticket `number` has begun."""
-    return -number, DONE, 0, 0
+def turn_notice(number: int, followers: list[int]) -> Result:
+    """Return the result that tells the api process that the turn of its ticket `number` has begun. `followers` are
+    those of `WaiterTable.followers`.
+    """
+    return FullResult(-number, DONE, 0, 0, followers)
 
 
 def news_notice(news: list[Any]) -> Result:

@@ -8,18 +8,20 @@ that has expired is removed when it is next looked at.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from heapq import nsmallest
 from typing import NamedTuple
 
 from msgspec import msgpack
 
 from vaultdb.kv.commands import WaitOperand, end_of_prefix
 from vaultdb.kv.encoding import rows
-from vaultdb.kv.encoding.pages import parse_summary
+from vaultdb.kv.encoding.pages import Summary, parse_summary
 from vaultdb.kv.state.overlay import ReplicatedState
 from vaultdb.kv.store import VALUE_FIELD
 
 WAITERS_MAX = 1_024
 """This limit is part of the command format. Further waiters are not registered, and so have no precedence."""
+_TOGETHER_MAX = 256
 
 TicketId = tuple[int, int]
 """The instance id of an api process, and a number that it has chosen."""
@@ -81,10 +83,28 @@ class WaiterTable:
     def next_for(self, key: bytes) -> Waiter | None:
         """Return the oldest waiter that could take an element from `key` now."""
         self._remove_expired(self.by_key.get(key, {}))
-        found = self._state.read(key) if key in self.by_key else None
-        if found is None or (summary := parse_summary(found[VALUE_FIELD])) is None:
+        if key not in self.by_key or (summary := self._summary(key)) is None:
             return None
         return min([one for one in self.by_key[key].values() if one.kind == summary.kind], default=None)
+
+    def followers(self, ticket_id: TicketId) -> list[int]:
+        """Return the numbers of the tickets that can be served together with a waiter: those that come right after it,
+        wait at its node for the same keys, and would each find an element. This changes nothing.
+        """
+        if (first := self.by_id.get(ticket_id)) is None:
+            return []
+        elements = sum([one.length for one in map(self._summary, first.keys) if one and one.kind == first.kind])
+        keys, numbers = set(first.keys), []
+        rivals = {one.id: one for key in keys for one in self.by_key[key].values() if one.kind == first.kind}
+        for one in nsmallest(min(elements, _TOGETHER_MAX), rivals.values()):
+            if one.id[0] != ticket_id[0] or one.place < first.place or set(one.keys) != keys:
+                break
+            numbers.append(one.id[1])
+        return numbers[1:]
+
+    def _summary(self, key: bytes) -> Summary | None:
+        found = self._state.read(key)
+        return None if found is None else parse_summary(found[VALUE_FIELD])
 
     def _remove_expired(self, waiters: dict[TicketId, Waiter]) -> None:
         if self._earliest_ms <= (now_ms := self._state.clock_ms):

@@ -6,15 +6,20 @@ node's wall clock.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import KeyCommand
+from vaultdb.api.resp.plans import WritePlan
 from vaultdb.api.resp.replies import CommandError, Reply
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.kv import commands
+from vaultdb.runtime import clock
 
 MISSING, NO_EXPIRY = -2, -1
 _MS_PER_UNIT = {b"EX": 1_000, b"PX": 1, b"EXAT": 1_000, b"PXAT": 1}
+_RELATIVE_UNITS = {b"expire": b"EX", b"pexpire": b"PX"}
 _CONDITIONS = (b"NX", b"XX", b"GT", b"LT")
 
 
@@ -56,6 +61,19 @@ def _expire_command(name: str, unit: bytes) -> KeyCommand:
     time = ("unix-time-" if unit.endswith(b"AT") else "") + ("seconds" if _MS_PER_UNIT[unit] > 1 else "milliseconds")
     usage = f"{name} key {time} [NX | XX | GT | LT]"
     return KeyCommand(usage, f"Make a key expire {when}", handler, group="generic", writes=True)
+
+
+def plan_renewal(key: bytes, request: Sequence[bytes]) -> WritePlan | None:
+    """Express an unconditional EXPIRE or PEXPIRE as a command that cannot conflict. Return None for other requests.
+
+    Only merged requests use this. By itself, EXPIRE reads first, which saves the commit if its key is missing.
+    """
+    if len(request) != 3 or (unit := _RELATIVE_UNITS.get(request[0])) is None:
+        return None
+    if (ttl_ms := _ttl_ms(request[0].decode(), unit, request[2], clock.wall_ms())) <= 0:
+        return None
+    renewal = commands.unchecked_txn([], [commands.ExpireOp(commands.EXPIRE, key, ttl_ms)], [])
+    return WritePlan(renewal, lambda result: result.op_results[0])
 
 
 def _parse_conditions(words: Arguments) -> set[bytes]:

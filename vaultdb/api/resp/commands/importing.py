@@ -20,8 +20,7 @@ from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.datatypes.access import open_collection, paced, put_items
 from vaultdb.api.resp.datatypes.sorted_set import SortedSet
 from vaultdb.api.resp.datatypes.stream import Delivery, Group, Stream, id_key, parse_id
-from vaultdb.api.resp.replies import CommandError, Reply, wrong_arity
-from vaultdb.api.resp.txn.attempt import reply_or_error
+from vaultdb.api.resp.replies import CommandError, Reply, reply_or_error, wrong_arity
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.btree.collection import Collection
 from vaultdb.btree.pages import PageSource

@@ -59,7 +59,8 @@ class _Request:
     def nothing_found(self, arguments: Arguments | None = None) -> Reply:
         if self.timeout_ms is None:
             return NULL_ARRAY
-        return Blocked(self.keys, self.timeout_ms, arguments=arguments)
+        audience = self.group if arguments is None else tuple(arguments[-2 * len(self.keys) :])
+        return Blocked(self.keys, self.timeout_ms, arguments=arguments, audience=audience)
 
 
 def _find_keys(arguments: Arguments) -> list[bytes]:
@@ -87,7 +88,7 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     if request.group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     changed: dict[bytes, Group] = {}
-    changed_bytes = 0
+    changed_bytes = unread = 0
     for key, text in zip(paced_arguments(buffer, request.keys), request.ids, strict=True):
         group = changed.get(key) or open_group(buffer, key, request.group, " in XREADGROUP with GROUP option")
         if text == b"$":
@@ -95,6 +96,7 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         changed_bytes -= group.stream.unstored_bytes if key in changed else 0
         if text == b">":
             entries = list(map(limit.check, _deliver_new(group, request, buffer.wall_ms)))
+            unread = max(unread, group.unread if request.timeout_ms is not None and entries else 0)
         else:
             entries = list(map(limit.check, _deliver_again(group, request, buffer.wall_ms, parse_id(text))))
         if entries or text != b">":
@@ -108,6 +110,7 @@ def _xreadgroup(buffer: TxnBuffer, arguments: Arguments) -> Reply:
             check_change(changed_bytes)  # The buffer sees no change until all streams have been read.
     for group in paced_arguments(buffer, [*changed.values()]):
         group.save()
+    reply.further_readers = -(-unread // (request.count or 1))
     return reply or request.nothing_found()
 
 

@@ -186,6 +186,11 @@ class Group:
         self.stream.groups.put(self.name, packb([id_key(self.last_id), self.entries_read]))
         self.stream.save()
 
+    @property
+    def unread(self) -> int:
+        """The number of entries that have yet to be delivered."""
+        return len(self.stream.entries) - self.stream.entries.rank(id_key(self.last_id) + b"\0")
+
     def destroy(self) -> None:
         self.stream.groups.delete(self.name)
         for tree in (self.stream.consumers, self.stream.pending, self.stream.owned):

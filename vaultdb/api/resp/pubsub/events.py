@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import starmap, takewhile
+from itertools import takewhile
 
 import msgspec
 
@@ -20,7 +20,7 @@ from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.plans import CommandPlan
 from vaultdb.api.resp.replies import Reply
-from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
+from vaultdb.api.resp.txn.buffer import BufferedValue, StepChanges, TxnBuffer
 from vaultdb.api.resp.txn.pages import PageLoader
 from vaultdb.api.resp.txn.staging import checked_commit
 from vaultdb.btree.collection import Collection
@@ -71,6 +71,8 @@ class NotifyingBuffer(TxnBuffer):
         super().__init__(found, wall_ms, log_ms, commands_version, loader)
         self._scopes = [scope for scope in scopes if len(scope) <= _SCOPE_BYTES_MAX]
         self._events: list[Event] = []
+        self._stored: dict[bytes, tuple[()] | None] = {}
+        """For each key that an earlier step has changed, () if that has left a string in it."""
         self._touched: dict[bytes, Collection | None] | None = None
         """The keys that the running command has changed, each with the collection that it had before."""
 
@@ -152,12 +154,12 @@ class NotifyingBuffer(TxnBuffer):
         """Return `set` or `del` for each changed key that is not a collection, unless a command has sent just that."""
         latest = {key: name for key, name in self._events if name in ("set", "del")}
         events = []
-        for key, item in self._changes.items():
-            if item is None:
-                found = self._found.get(key, ())  # A key that was not read counts as a string.
+        for key, is_renewed in self._step.items():
+            if self._changes[key] is None:
+                found = self._stored.get(key, self._found.get(key, ()))  # A key that was not read counts as a string.
                 name = None if found is None or is_collection(found) else "del"
             else:
-                name = None if key in self._renewed or key in self._collections else "set"
+                name = None if is_renewed or key in self._collections else "set"
             if name is not None and name != latest.get(key) and not key.startswith(limits.MESSAGE_PREFIX):
                 events.append((key, name))
         return events
@@ -165,18 +167,27 @@ class NotifyingBuffer(TxnBuffer):
     def commit_command(self) -> commands.Txn | None:
         """Return the commit, which begins with the records. They are left out if they are too large."""
         command = super().commit_command()
-        events = self._events + self._plain_events()
-        by_scope: dict[bytes, list[bytes]] = {}
-        for key in dict.fromkeys([*self._changes, *[key for key, _ in events]]):
-            scope = next(filter(key.startswith, self._scopes), None)
-            if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
-                by_scope.setdefault(scope, []).append(key)
         with suppress(TooLarge):
-            if records := [record_message(scope, keys, events) for scope, keys in by_scope.items()]:
-                operations = [*starmap(commands.op_put, records), *(command.then if command else ())]
+            if records := self._records():
+                operations = [*records, *(command.then if command else ())]
                 command = checked_commit(self.compares(), operations, self.read_bytes(), self._commands_version)
                 self.records = len(records)
         return command
+
+    def end_step(self) -> StepChanges:
+        records, self._events = self._records(), []
+        for key in self._step:
+            self._stored[key] = None if self.peek(key) is None or self.is_collection(key) else ()
+        return StepChanges(records, super().end_step().changes)
+
+    def _records(self) -> list[commands.Op]:
+        events = self._events + self._plain_events()
+        by_scope: dict[bytes, list[bytes]] = {}
+        for key in dict.fromkeys([*self._step, *[key for key, _ in events]]):
+            scope = next(filter(key.startswith, self._scopes), None)
+            if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
+                by_scope.setdefault(scope, []).append(key)
+        return [commands.op_put(*record_message(scope, keys, events)) for scope, keys in by_scope.items()]
 
 
 def buffer_class(scopes: Sequence[bytes]) -> Callable[..., TxnBuffer]:
@@ -196,6 +207,8 @@ def plan_events(command: commands.Command | commands.Op) -> list[Event]:
         case [commands.PUT, list() as flat, ttl_ms, _, *_] if ttl_ms:
             return [(key, "expire") for key in flat[::2]]
         case [commands.PUT, bytes() as key, _, ttl_ms, _] | [commands.STORE, key, _, _, ttl_ms, _, _] if ttl_ms:
+            return [(key, "expire")]
+        case [commands.EXPIRE, key, _]:
             return [(key, "expire")]
         case [commands.TXN, _, operations, _]:
             return [event for operation in operations for event in plan_events(operation)]

@@ -7,6 +7,7 @@ tickets.py       takes turns with the other nodes, and holds keys against plain 
 optimistic.py    reads the keys and executes the commands
 commits.py       commits if nothing has changed, and otherwise retries
 attempt.py       the states of a transaction, and all transitions; jobs.py defines the outcomes of executing it
+steps.py         divides the merged requests of a pipeline into the commands that commit them
 execution.py     suspends an attempt while it waits for pages or for a time slice
 permits.py       limits the number, duration and memory of executions that are not small
 buffer.py        the values that were read and the pending changes, on which key handlers run

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.resp.replies import CommandError, LimitExceeded, TryAgain
+from vaultdb.api.resp.txn.buffer import StepChanges
 from vaultdb.kv import commands
 from vaultdb.versions import FIRST
 
@@ -61,6 +62,8 @@ class ScriptJob(NamedTuple):
     """The database of each request that was not sent in database 0, by its position."""
     scopes: Sequence[bytes] = ()
     """The prefixes of the keys whose events the commit must publish (pubsub/events.py)."""
+    step_ends: Sequence[int] = ()
+    """The positions of the requests after which a step ends (steps.py), if the changes are committed in steps."""
 
 
 EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
@@ -83,6 +86,8 @@ class JobDone(NamedTuple):
     """The unsupported commands that the requests have called: the position of the request, the name and the reason."""
     records: int = 0
     """`TxnBuffer.records` of a job with scripts. They do not count towards the token's limit."""
+    steps: Sequence[StepChanges] = ()
+    """The changes of each step, in place of `command`."""
 
 
 class JobRefused(NamedTuple):

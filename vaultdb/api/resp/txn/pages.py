@@ -7,7 +7,7 @@ from __future__ import annotations
 import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from itertools import count
+from itertools import count, takewhile
 from typing import NoReturn, cast
 
 from vaultdb import limits
@@ -80,7 +80,7 @@ def _fetch_shared(addresses: list[bytes]) -> Sequence[bytes]:
 class PageLoader:
     """Loads pages for one execution of a transaction."""
 
-    __slots__ = ("_fetch", "_pause", "_steps")
+    __slots__ = ("_fetch", "_pause", "_steps", "unstored")
 
     def __init__(
         self, fetch: Callable[[list[bytes]], Sequence[bytes]] = _fetch_shared, pause: Callable[[], None] = _cannot_wait
@@ -89,6 +89,8 @@ class PageLoader:
         the time slice is over. By default, the loader raises TransactionNeeded instead of waiting.
         """
         self._fetch, self._pause, self._steps = fetch, pause, 0
+        self.unstored: dict[bytes, bytes] = {}
+        """The encoded pages of the transaction's earlier steps, by their addresses."""
 
     def checkpoint(self) -> None:
         self._steps += 1
@@ -110,12 +112,17 @@ class PageLoader:
     def _load_missing(self, addresses: list[bytes]) -> list[Page]:
         pages: list[Page] = []
         while part := addresses[len(pages) : len(pages) + limits.STEP_ROWS]:
-            for address, stored in zip(part, self._fetch(part), strict=False):
+            for address, stored in zip(part, self._encoded(part), strict=False):
                 if not len(pages) % STEP_PAGES:
                     self.checkpoint()
                 pages.append(page := decode_page(address[ID_BYTES:], stored))
                 CACHE.add(address, page, len(stored))
         return pages
+
+    def _encoded(self, addresses: list[bytes]) -> Sequence[bytes]:
+        if addresses[0] in self.unstored:
+            return [self.unstored[addresses[0]]]
+        return self._fetch([*takewhile(lambda address: address not in self.unstored, addresses)])
 
 
 def check_change(size_bytes: int) -> None:

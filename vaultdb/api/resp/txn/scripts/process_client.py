@@ -21,6 +21,7 @@ import msgpack
 import vaultdb
 from vaultdb import limits
 from vaultdb.api.resp.replies import OK, CommandError, EncodedReply, Refusal, RefusalReply
+from vaultdb.api.resp.txn.buffer import StepChanges
 from vaultdb.api.resp.txn.jobs import (
     CHECK,
     EMPTY_JOB,
@@ -33,7 +34,7 @@ from vaultdb.api.resp.txn.jobs import (
     ScriptJob,
 )
 from vaultdb.api.resp.txn.permits import PERMITS_MAX
-from vaultdb.kv.commands import LargeTxn, decode_txn
+from vaultdb.kv.commands import LargeTxn, decode_ops, decode_txn
 from vaultdb.runtime.logs import logger
 from vaultdb.wire.codec import packer
 
@@ -313,9 +314,11 @@ class _RunnerSlot:
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            replies, command, collection_bytes, used_keys, refusals, records = fields
+            replies, command, collection_bytes, used_keys, refusals, records, steps = fields
             command = command and (LargeTxn(*decode_txn(command)) if is_large else decode_txn(command))
-            outcome = JobDone([*map(EncodedReply, replies)], command, collection_bytes, tuple(used_keys), (), records)
+            steps = tuple(StepChanges(*map(decode_ops, step)) for step in steps)
+            replies = [*map(EncodedReply, replies)]
+            outcome = JobDone(replies, command, collection_bytes, tuple(used_keys), (), records, steps)
             for position, name, reason in refusals:  # They travel with the reply, which reaches the right client once.
                 reply = outcome.replies[position]
                 earlier = reply.refusals if type(reply) is RefusalReply else ()
