@@ -79,7 +79,7 @@ class Node(Member):
                 if self.program.announces_version:
                     self.driver.dispatcher.on_frame(decoded, self.cluster.now_ns)
                 elif type(decoded.items[0]) is Notice:
-                    self.driver.parts.admission.on_notice(decoded.items[0])
+                    self.driver.parts.members.admission.on_notice(decoded.items[0])
                 elif type(decoded.items[0]) is not VersionAnnouncement:
                     self.driver.dispatcher.on_frame(decoded, self.cluster.now_ns)
             except BadRequest:
@@ -113,4 +113,4 @@ class NextNode(Node):
 
 def in_use(cluster: Cluster) -> list[Versions]:
     """Return the format versions in use according to each running node."""
-    return [member.driver.parts.admission.in_use for member in cluster.members if member.is_up]
+    return [member.driver.parts.members.admission.in_use for member in cluster.members if member.is_up]

@@ -314,7 +314,7 @@ def test_the_space_report_of_a_peer_is_dropped_with_its_connection(cluster: Clus
     cluster.run(20)
     assert leader.status()["disk_full"] is False
     leader.disk_free_bytes = RESERVE  # it remains the leader, and has space
-    assert leader.driver.parts.disk_space.full == {full.node.id}
+    assert leader.driver.parts.disk.space.full == {full.node.id}
 
 
 def test_reads_continue_after_a_leader_change_among_full_nodes(cluster: Cluster) -> None:

@@ -146,7 +146,7 @@ def test_a_proposal_that_a_snapshot_may_contain_is_not_resent(cluster: Cluster) 
     follower = cluster.follower()
     follower.propose(1)
     follower.turn()
-    placement = follower.driver.parts.router
+    placement = follower.driver.parts.requests.router
     assert len(placement) == 1
     placement.replaced(leader.raft.last_index + 1, leader.raft.term)
     assert len(placement) == 0
@@ -593,7 +593,7 @@ def test_a_message_in_the_name_of_another_node_is_dropped(cluster: Cluster) -> N
         VoteResponse(*head, False, False),
         Offer(*head, 99, 1, b"", "a-1", {}),
     ]
-    leader.driver.parts.snapshot_receiver = receiver = Mock()
+    leader.driver.parts.disk.snapshot_receiver = receiver = Mock()
     for member, taken in ((sender, 0), (other, 1)):
         leader.driver.dispatcher.on_frame(PeerFrame(member.sender, leader.node.id, items), cluster.now_ns)
         assert (leader.raft.term, receiver.on_offer.call_count) == (term + taken, taken)

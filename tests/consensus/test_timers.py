@@ -58,7 +58,7 @@ def test_a_lost_proposal_is_resent_without_waiting_for_a_timer(cluster: Cluster)
     follower.propose(1)
     follower.turn()
     leader.kill()
-    router, turn, sleeps_ns = follower.driver.parts.router, follower.turn, []
+    router, turn, sleeps_ns = follower.driver.parts.requests.router, follower.turn, []
 
     def record_sleep() -> None:
         turn()

@@ -91,7 +91,7 @@ class Liveness:
 
 def _state_of(member: Member) -> str:
     raft = member.raft
-    admitted = ", not admitted" if member.driver.parts.admission.is_silenced else ""
+    admitted = ", not admitted" if member.driver.parts.members.admission.is_silenced else ""
     return (
         f"n{member.id} {raft.role.value} term {raft.term} leader {raft.leader} log {raft.last_index} commit"
         f" {raft.commit_index} applied {member.storage.state.index} {membership_text(raft.membership)}{admitted}"

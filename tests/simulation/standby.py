@@ -121,7 +121,7 @@ class StandbyCluster(Cluster):
         fit = [
             self.members[n]
             for n in leader.raft.membership.voters
-            if not self.members[n].driver.parts.disk_speed.is_slow
+            if not self.members[n].driver.parts.disk.speed.is_slow
         ]
         priority = {member: self._placement[member.node.name].leader_priority for member in (leader, *fit)}
         return priority[leader] == max(priority.values())

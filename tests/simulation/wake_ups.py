@@ -19,13 +19,18 @@ def check_wake_ups(driver: Driver) -> None:
 
 def _missed_by_the_driver(driver: Driver) -> str | None:
     parts = driver.parts
-    if not driver.housekeeping.is_waiting and (len(parts.router) or len(parts.reads) or len(parts.administration)):
+    if not driver.housekeeping.is_waiting and (
+        len(parts.requests.router) or len(parts.requests.reads) or len(parts.requests.administration)
+    ):
         return "a request must time out"
-    if not parts.reads.has_work and not parts.reads._pending.is_idle:
+    if not parts.requests.reads.has_work and not parts.requests.reads._pending.is_idle:
         return "a read needs an index"
-    if parts.admission.membership is not parts.raft.membership:
+    if parts.members.admission.membership is not parts.raft.membership:
         return "the members have changed"
-    if parts.proposer._may_append and (parts.proposer.log_time.due_ns() or NEVER) < driver.wakes_at_ns == NEVER:
+    if (
+        parts.requests.proposer._may_append
+        and (parts.requests.proposer.log_time.due_ns() or NEVER) < driver.wakes_at_ns == NEVER
+    ):
         return "a key must expire"
     return None
 

@@ -9,6 +9,7 @@ log/, retention.py                the write-ahead log, and when it is cut
 archiving.py                      the log for the archiver, and the archiver's report
 peers/, members/                  connections to the other nodes; membership and its changes
 snapshots/                        state transfer to nodes that are too far behind for the log
+persistence.py                    the owner of the parts that concern the disk
 storage_stream.py, apply_pacer.py committed entries on their way to the storage process
 disk_space.py, disk_speed.py      monitoring of the disk
 fitness.py, handover.py           when this node should give up leadership

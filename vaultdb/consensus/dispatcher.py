@@ -9,7 +9,6 @@ from vaultdb.consensus import archiving
 from vaultdb.consensus.components import Components
 from vaultdb.consensus.fitness import REPORT
 from vaultdb.consensus.housekeeping import Housekeeping
-from vaultdb.consensus.log.writer import NO_READY, LogWrite
 from vaultdb.consensus.members.admission import MEMBER, ExclusionReason
 from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.members.placement import PLACEMENT
@@ -47,26 +46,28 @@ class Dispatcher:
         self._parts = parts
         self._housekeeping = housekeeping
         self._logger = logger("consensus")
-        admission = parts.admission
+        self._members, self._disk, self._requests = members, disk, requests = parts.members, parts.disk, parts.requests
+        self._raft, self._disk_space = parts.raft, disk.space
+        self._admission = admission = members.admission
         self._handlers: dict[type[PeerItem], Callable[[Sender, Any, int], None]] = dict.fromkeys(KINDS, self._step)
         self._handlers |= {
             AppendResponse: self._on_append_response,
             VoteResponse: self._on_vote_response,
-            Forward: lambda sender, item, _: parts.router.on_forward(sender.src, item),
-            ForwardAnswer: lambda _, item, now_ns: parts.router.on_forward_answer(item, now_ns),
-            Floor: lambda _, item, __: parts.retention.on_floor(item),
-            DurablePositions: lambda _, item, __: parts.retention.on_durable_positions(item),
+            Forward: lambda sender, item, _: requests.router.on_forward(sender.src, item),
+            ForwardAnswer: lambda _, item, now_ns: requests.router.on_forward_answer(item, now_ns),
+            Floor: lambda _, item, __: disk.retention.on_floor(item),
+            DurablePositions: lambda _, item, __: disk.retention.on_durable_positions(item),
             Admin: self._on_admin_request,
-            AdminAnswer: lambda _, item, __: parts.administration.on_answer(item),
+            AdminAnswer: lambda _, item, __: requests.administration.on_answer(item),
             Notice: self._on_notice,
             VersionAnnouncement: lambda sender, item, _: admission.on_versions(sender, item),
-            SpaceReport: lambda sender, item, _: parts.disk_space.on_space(sender.src, item),
+            SpaceReport: lambda sender, item, _: disk.space.on_space(sender.src, item),
             Offer: lambda sender, item, _: self._on_offer(sender, item),
-            Fetch: lambda sender, item, _: parts.snapshots.serve(sender, item),
-            PublicKeys: lambda sender, item, _: parts.keys.on_public_keys(
+            Fetch: lambda sender, item, _: disk.snapshots.serve(sender, item),
+            PublicKeys: lambda sender, item, _: members.keys.on_public_keys(
                 sender.src, item, is_member=admission.trust_of(sender) is MEMBER
             ),
-            Hello: lambda sender, item, _: parts.addresses.on_hello(
+            Hello: lambda sender, item, _: members.addresses.on_hello(
                 sender.src,
                 PeerAddress(item.host, item.port),
                 is_member=admission.trust_of(sender) is MEMBER,
@@ -80,50 +81,49 @@ class Dispatcher:
 
         Messages that `Admission` does not accept are dropped, and their sender gets a NOTICE with the reason.
         """
-        parts, sender, admission = self._parts, frame.sender, self._parts.admission
+        sender, admission = frame.sender, self._admission
         trust = admission.trust_of(sender)
         for item in frame.items:
             if not admission.accepts(trust, item):
                 continue
             fitting: PeerItem | None = item
-            if parts.disk_space.refuses_commands:
-                fitting = parts.disk_space.trim_to_fit(item, parts.raft.membership.voter_sets)
+            if self._disk_space.refuses_commands:
+                fitting = self._disk_space.trim_to_fit(item, self._raft.membership.voter_sets)
             if fitting is not None:
                 self._handlers[type(fitting)](sender, fitting, now_ns)
         if trust is not MEMBER:
             # Messages in this iteration may have rolled back the membership by which the sender was assessed.
-            is_committed = parts.raft.is_membership_committed and parts.raft.membership is admission.membership
+            is_committed = self._raft.is_membership_committed and self._raft.membership is admission.membership
             notice = admission.notice_for(sender, now_ns, is_committed=is_committed)
             if notice is not None:
-                parts.peers.send(sender.src, notice)
+                self._parts.peers.send(sender.src, notice)
 
     def _step(self, sender: Sender, message: Message, _now_ns: int) -> None:
         if message.src == sender.src:
-            self._parts.raft.step(message)
+            self._raft.step(message)
 
     def _on_append_response(self, sender: Sender, response: AppendResponse, now_ns: int) -> None:
         if response.src == sender.src:
-            parts = self._parts
             if response.accepted:
-                parts.append_latencies.accepted(response, now_ns)
-                parts.durable_positions.record(sender.log_id, sender.instance_id, response.term, response.index)
-            parts.raft.step(response)
+                self._parts.append_latencies.accepted(response, now_ns)
+                self._members.durable_positions.record(sender.log_id, sender.instance_id, response.term, response.index)
+            self._raft.step(response)
 
     def _on_vote_response(self, sender: Sender, response: VoteResponse, _now_ns: int) -> None:
         if response.src == sender.src:
             if response.granted and not response.pre:
-                self._parts.durable_positions.record(sender.log_id, sender.instance_id, response.term, 0)
-            self._parts.raft.step(response)
+                self._members.durable_positions.record(sender.log_id, sender.instance_id, response.term, 0)
+            self._raft.step(response)
 
     def _on_admin_request(self, sender: Sender, request: Admin, now_ns: int) -> None:
         if request.operation == REPORT:
             self._parts.fitness.on_report(sender.src, request.argument, now_ns)
         elif request.operation == UNREACHED:
-            self._parts.connectivity.on_report(sender.src, request.argument, now_ns)
+            self._members.connectivity.on_report(sender.src, request.argument, now_ns)
         elif request.operation == PLACEMENT:
-            self._parts.placements.on_report(sender.src, request.argument)
+            self._members.placements.on_report(sender.src, request.argument)
         else:
-            self._parts.administration.on_request(sender.src, request, now_ns)
+            self._requests.administration.on_request(sender.src, request, now_ns)
             self._housekeeping.run_soon()
 
     def _on_notice(self, sender: Sender, notice: Notice, now_ns: int) -> None:
@@ -133,62 +133,49 @@ class Dispatcher:
         supports, so the announcement is sent again.
         """
         if notice.reason == ExclusionReason.TOO_OLD:
-            self._parts.peers.send(sender.src, version_announcement(self._parts.admission.in_use))
+            self._parts.peers.send(sender.src, version_announcement(self._admission.in_use))
         else:
-            self._parts.admission.on_notice(notice)
+            self._admission.on_notice(notice)
             self._housekeeping.run_soon()
-            if sender.src == self._parts.raft.leader:
-                self._parts.data_loss.on_notice(notice, now_ns)
+            if sender.src == self._raft.leader:
+                self._members.data_loss.on_notice(notice, now_ns)
 
     # The api process.
 
     def on_api(self, message: ipc.Message, now_ns: int) -> None:
         """Handle a message from the api process. Raises BadRequest if it is not in `ipc.ApiToConsensus`."""
-        parts = self._parts
         match message:
             case ipc.Propose(instance_id, batch, deadline_ns, queued, payload):
-                parts.router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
+                self._requests.router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
                 self._housekeeping.is_waiting = True
             case ipc.ReadIndex(instance_id, batch, deadline_ns, max_staleness_ms):
-                parts.reads.add(instance_id, batch, deadline_ns, now_ns, max_staleness_ms)
+                self._requests.reads.add(instance_id, batch, deadline_ns, now_ns, max_staleness_ms)
                 self._housekeeping.is_waiting = True
             case ipc.Admin(instance_id, batch, operation=archiving.READ_LOG, argument=[int(after), int(last)]):
-                entries = archiving.read_log(parts.raft, parts.log, after, last)
-                parts.replies.send(ipc.Document(instance_id, batch, {"entries": entries}))
+                entries = archiving.read_log(self._raft, self._disk.log, after, last)
+                self._requests.replies.send(ipc.Document(instance_id, batch, {"entries": entries}))
             case ipc.Admin(instance_id, batch, operation=archiving.REPORT, argument=dict(report)):
-                parts.archiver.on_report(report, now_ns)
-                parts.replies.send(ipc.Document(instance_id, batch, {}))
+                self._disk.archiver.on_report(report, now_ns)
+                self._requests.replies.send(ipc.Document(instance_id, batch, {}))
             case ipc.Admin(instance_id, batch, deadline_ns, operation, argument):
-                parts.administration.add(instance_id, batch, deadline_ns, operation, argument, now_ns)
+                self._requests.administration.add(instance_id, batch, deadline_ns, operation, argument, now_ns)
                 self._housekeeping.run_soon()
             case ipc.Status(instance_id, batch):
-                fields = consensus_status(parts) | {"log_time_ms": self._log_time_ms(now_ns)}
-                parts.replies.send(ipc.Document(instance_id, batch, fields))
+                fields = consensus_status(self._parts) | {"log_time_ms": self._log_time_ms(now_ns)}
+                self._requests.replies.send(ipc.Document(instance_id, batch, fields))
             case ipc.RollLog(instance_id, batch, index):
-                parts.replies.send(ipc.Document(instance_id, batch, self._roll_log(index)))
+                self._requests.replies.send(ipc.Document(instance_id, batch, self._disk.roll_log(index)))
             case _:
                 raise BadRequest("internal error: the api process sent an unexpected message")
-
-    def _roll_log(self, index: int) -> dict[str, int]:
-        """Start a new log segment if that is needed before the entries up to `index` can be deleted.
-
-        Return a dict of two log indexes. Entries up to `base_index` are already deleted. Entries up to `segment_index`
-        can be deleted without starting a new segment.
-        """
-        parts = self._parts
-        if parts.log.highest_cut_index < index <= parts.raft.stable_index and not parts.disk_space.is_full:
-            parts.writer.submit(LogWrite(NO_READY, None, [], ends_segment=True))
-        return {"base_index": parts.log.base_index, "segment_index": parts.log.highest_cut_index}
 
     def _log_time_ms(self, now_ns: int) -> int | None:
         """Return the timestamp that this node would put in a new entry, or None if that is not known yet.
 
         Keys expire by these timestamps. The result is never ahead of the leader's timestamp.
         """
-        parts = self._parts
-        if not parts.proposer.log_time.is_known:
+        if not self._requests.proposer.log_time.is_known:
             return None
-        return parts.proposer.log_time.now_ms(parts.time.boot_ns + now_ns - parts.time.now_ns)
+        return self._requests.proposer.log_time.now_ms(self._parts.time.boot_ns + now_ns - self._parts.time.now_ns)
 
     # The storage process.
 
@@ -197,12 +184,11 @@ class Dispatcher:
 
         Raises BadRequest for any other message, and CorruptData if storage's applied index is not covered by the log.
         """
-        parts = self._parts
         match message:
             case ipc.Subscribe(instance_id, applied, flushed, clock_ms, next_due_ms):
-                parts.snapshots.storage_subscribed()
-                if parts.installer.subscribed(applied):
-                    parts.storage.subscribed(instance_id, applied, flushed)
+                self._disk.snapshots.storage_subscribed()
+                if self._disk.installer.subscribed(applied):
+                    self._disk.storage.subscribed(instance_id, applied, flushed)
                     self._applied(applied, clock_ms, next_due_ms)
                     self._logger.info(
                         "storage subscribed to committed log entries", applied_index=applied, flushed_index=flushed
@@ -210,19 +196,16 @@ class Dispatcher:
                 else:
                     self._logger.info("storage must install a snapshot first", applied_index=applied)
             case ipc.CheckpointReply(instance_id, batch, succeeded, name, index, _):
-                parts.snapshots.on_checkpoint(instance_id, batch, succeeded, name, index)
+                self._disk.snapshots.on_checkpoint(instance_id, batch, succeeded, name, index)
             case ipc.Applied(instance_id, applied, flushed, clock_ms, next_due_ms):
-                if parts.storage.applied(instance_id, applied, flushed):
+                if self._disk.storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
             case _:
                 raise BadRequest("internal error: the storage process sent an unexpected message")
 
     def _applied(self, index: int, clock_ms: int, next_due_ms: int) -> None:
-        parts = self._parts
-        parts.raft.applied(index)
-        parts.router.already_applied(index)
-        parts.proposer.log_time.reported(index, clock_ms, next_due_ms)
-        parts.proposer.due_ns = 0
+        self._raft.applied(index)
+        self._requests.on_applied(index, clock_ms, next_due_ms)
 
     # Snapshots.
 
@@ -231,29 +214,26 @@ class Dispatcher:
 
         An outdated offer goes straight to the Raft core, which can answer it without the snapshot's data.
         """
-        parts = self._parts
-        message, raft = offer.message, parts.raft
+        message, raft = offer.message, self._raft
         if message.term < raft.term or message.index <= raft.commit_index:
-            self.on_frame(PeerFrame(sender, parts.raft.id, [message]), 0)
-        elif (addresses := parts.addresses.all.get(sender.src)) is not None and message.src == sender.src:
-            address, *_ = parts.peers.reached_at(sender.src) or addresses
-            parts.snapshot_receiver.on_offer(offer, sender, address, parts.admission.me)
+            self.on_frame(PeerFrame(sender, self._raft.id, [message]), 0)
+        elif (addresses := self._members.addresses.all.get(sender.src)) is not None and message.src == sender.src:
+            address, *_ = self._parts.peers.reached_at(sender.src) or addresses
+            self._disk.snapshot_receiver.on_offer(offer, sender, address, self._admission.me)
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None:
         """Pass `message` to the Raft core now that its snapshot is on disk, provided that `sender` is still trusted."""
-        parts = self._parts
-        self.on_frame(PeerFrame(sender, parts.raft.id, [message]), 0)
+        self.on_frame(PeerFrame(sender, self._raft.id, [message]), 0)
         # Do this now, so that the next offer cannot delete a snapshot that the core has accepted.
-        self._housekeeping.prune_received_snapshots()
+        self._disk.prune_received_snapshots()
 
     def snapshot_created(self, peer: NodeId, index: int) -> None:
         """Send `peer` the snapshot at `index` that `SnapshotSending.prepare` has made, if it still needs it."""
-        parts = self._parts
-        if index < parts.log.base_index:
-            parts.raft.snapshot_failed(peer)  # the log has been cut beyond the snapshot in the meantime
+        if index < self._disk.log.base_index:
+            self._raft.snapshot_failed(peer)  # the log has been cut beyond the snapshot in the meantime
         else:
-            parts.raft.send_snapshot(peer, index)
+            self._raft.send_snapshot(peer, index)
 
     def snapshot_failed(self, peer: NodeId) -> None:
         """Notify the Raft core that a snapshot for `peer` could not be made or sent."""
-        self._parts.raft.snapshot_failed(peer)
+        self._raft.snapshot_failed(peer)

@@ -249,13 +249,13 @@ class ConsensusProcess:
             raise IoFailed(
                 f"a write to the Raft log has not completed within {self._stall_timeout_ms / 1000:g} s; check the disk"
             )
-        self._driver.parts.router.group_commit.is_contended = self._contention.check(now_ns)
+        self._driver.parts.requests.set_contended(self._contention.check(now_ns))
         self._supervision.publish_voters(len(self._driver.parts.raft.membership.voters))
         self._scrub.check()
         self._peers.authenticate(set())  # This logs the aborted handshakes.
         self._snapshots.clean_up(now_ns)
         if self._applied is not None:
-            self._applied.publish_slow_sync(self._driver.parts.disk_speed.slow_ms)
+            self._applied.publish_slow_sync(self._driver.parts.disk.speed.slow_ms)
 
     def _receive_local(self, now_ns: int) -> None:
         for frames in self._waiter.drain(self._local):

@@ -16,51 +16,52 @@ from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 def consensus_status(parts: Components) -> dict[str, Any]:
     """Return this process's part of /status."""
+    members, disk, requests = parts.members, parts.disk, parts.requests
     counters = {
         "leader_changes_total": parts.leader_changes_total,
-        "entries_proposed_total": parts.router.entries_total,
-        "proposals_refused_total": parts.replies.refused_total,
-        "proposals_resent_total": parts.router.resent_total,
+        "entries_proposed_total": requests.router.entries_total,
+        "proposals_refused_total": requests.replies.refused_total,
+        "proposals_resent_total": requests.router.resent_total,
         "lease_waits_total": parts.raft.lease_lapses,
-        "proposals_waiting": len(parts.router),
-        "reads_waiting": len(parts.reads),
-        "unsent_answers_total": parts.replies.unsent_total,
-        "inadmissible_items_total": parts.admission.dropped_total,
+        "proposals_waiting": len(requests.router),
+        "reads_waiting": len(requests.reads),
+        "unsent_answers_total": requests.replies.unsent_total,
+        "inadmissible_items_total": members.admission.dropped_total,
     }
     disconnected_ms = {
-        peer: (parts.time.now_ns - since_ns) // NS_PER_MS for peer, since_ns in parts.disconnected_ns.items()
+        peer: (parts.time.now_ns - since_ns) // NS_PER_MS for peer, since_ns in members.disconnected_ns.items()
     }
-    return _raft_status(parts.raft, parts.log, parts.storage) | {
+    return _raft_status(parts.raft, disk.log, disk.storage) | {
         "elected_after_ms": None if (ticks := parts.raft.won_after_ticks) is None else ticks * parts.tick_ms,
         "read_lease": {
-            "held": parts.lease.is_held,
+            "held": requests.lease.is_held,
             "holders": parts.raft.lease_holders,
             "lease_ms": parts.raft.lease_us // 1_000 or None,
         },
-        "disk_free_bytes": parts.disk_space.free_bytes,
-        "disk_full": parts.disk_space.is_full,
-        "sync": parts.disk_speed.stats(),
-        "admitted": not parts.admission.is_silenced,
-        "notice": parts.admission.notice,
-        "lost_data": parts.admission.has_lost_data,
-        "foreign": parts.admission.foreign(parts.time.now_ns),
-        "address_faults": parts.reachability.faults,
+        "disk_free_bytes": disk.space.free_bytes,
+        "disk_full": disk.space.is_full,
+        "sync": disk.speed.stats(),
+        "admitted": not members.admission.is_silenced,
+        "notice": members.admission.notice,
+        "lost_data": members.admission.has_lost_data,
+        "foreign": members.admission.foreign(parts.time.now_ns),
+        "address_faults": members.reachability.faults,
         "peers": _peers_of(
             parts.raft,
             parts.peers.connected,
             disconnected_ms,
             lambda peer: (
-                parts.fitness.links.stats(peer, parts.time.now_ns) | {"fault": parts.reachability.lasting_fault(peer)}
+                parts.fitness.links.stats(peer, parts.time.now_ns) | {"fault": members.reachability.lasting_fault(peer)}
             ),
         ),
         "membership": parts.members_document(),
-        "transfers": [*parts.snapshots.transfers(), *parts.snapshot_receiver.transfers()],
-        "snapshot_failure": parts.snapshot_receiver.failure,
-        "log_scrub": parts.scrub(),
-        "archive": parts.archiver.status(),
-        "times": parts.write_latencies.stats(),
+        "transfers": [*disk.snapshots.transfers(), *disk.snapshot_receiver.transfers()],
+        "snapshot_failure": disk.snapshot_receiver.failure,
+        "log_scrub": disk.scrub(),
+        "archive": disk.archiver.status(),
+        "times": requests.write_latencies.stats(),
         "loop": LOOP_TIMER.status(),
-        "counters": counters | parts.snapshots.counters() | parts.snapshot_receiver.counters(),
+        "counters": counters | disk.snapshots.counters() | disk.snapshot_receiver.counters(),
     }
 
 

@@ -738,7 +738,7 @@ def test_an_update_of_the_member_list_is_retried_after_a_pause(tmp_path: Path, m
 
 def test_a_change_is_refused_if_a_transfer_outlasts_its_wait(cluster: Cluster) -> None:
     leader, target = formed(cluster), cluster.follower().node.id
-    leader.driver.parts.administration._wait_ns = 0
+    leader.driver.parts.requests.administration._wait_ns = 0
     cluster.isolated.add(target)
     leader.raft.transfer_leadership(target)
     assert "a leadership transfer is in progress" in admin_request(cluster, leader, 1, CHANGE, [add_of(3)])[1]
@@ -748,7 +748,7 @@ def test_a_change_is_refused_if_a_transfer_outlasts_its_wait(cluster: Cluster) -
 def test_the_leader_refuses_an_upgrade_for_an_obstacle_that_only_it_sees(cluster: Cluster) -> None:
     leader = formed(cluster)
     for member in cluster.members:
-        administration = member.driver.parts.administration
+        administration = member.driver.parts.requests.administration
         obstacles = ["node9 is not responding"] if member is leader else []
         status = administration._upgrade_status()._replace(in_use=versions.FIRST, obstacles=obstacles)
         administration._upgrade_status = Mock(return_value=status)

@@ -230,12 +230,14 @@ def test_a_lost_version_announcement_is_requested_again(cluster: Cluster) -> Non
     """Planted bug: the node stays excluded until it reconnects."""
     upgrade(cluster)
     sender, receiver = cluster.members[0], cluster.members[1]
-    receiver.driver.parts.admission.peer_versions.retain([1, 2])
-    receiver.driver.parts.admission._assessments.clear()
-    cluster.until(lambda: receiver.driver.parts.admission.peer_versions.get(sender.node.id) is not None)
+    receiver.driver.parts.members.admission.peer_versions.retain([1, 2])
+    receiver.driver.parts.members.admission._assessments.clear()
+    cluster.until(lambda: receiver.driver.parts.members.admission.peer_versions.get(sender.node.id) is not None)
     cluster.run(1_500)
     check_writes(cluster, 60)
-    assert receiver.driver.parts.admission.peer_versions.get(0) == sender.driver.parts.admission.peer_versions.get(0)
+    assert receiver.driver.parts.members.admission.peer_versions.get(
+        0
+    ) == sender.driver.parts.members.admission.peer_versions.get(0)
 
 
 def test_a_new_cluster_starts_with_the_newest_formats(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
         member.propose(next(_batches), payload=payload)
     for _ in range(WAIT_NS_MAX // NS_PER_MS + 2):
         cluster.step(1)
-        if not any(len(member.driver.parts.router) for member in cluster.members):
+        if not any(len(member.driver.parts.requests.router) for member in cluster.members):
             return
     pytest.fail("the proposals were not committed")
 
@@ -86,7 +86,7 @@ def test_the_wait_ends_if_the_others_send_nothing_and_is_not_repeated(cluster: C
 
 @pytest.mark.parametrize("is_contended", [False, True])
 def test_single_writes_wait_for_each_other_only_while_cpu_time_is_short(cluster: Cluster, is_contended: bool) -> None:
-    cluster.leader().driver.parts.router.group_commit.is_contended = is_contended
+    cluster.leader().driver.parts.requests.router.group_commit.is_contended = is_contended
     assert in_turn(cluster, cluster.members, ONE) == [1, 2, 3, 4, 5], "a lone client never waits"
     all_at_once(cluster, ONE)
     assert in_turn(cluster, cluster.members, ONE)[-1] == (1 if is_contended else 5)

@@ -33,7 +33,7 @@ def refusals(member: Member) -> dict[int, str]:
 
 def test_a_write_beyond_the_limit_is_refused(cluster: Cluster) -> None:
     leader = cluster.elect()
-    leader.driver.parts.router._proposals._parked_bytes_max = len(PAYLOAD)
+    leader.driver.parts.requests.router._proposals._parked_bytes_max = len(PAYLOAD)
     leader.propose(1)
     leader.propose(2)
     cluster.run(50)

@@ -34,7 +34,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 def leader(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Member:
     """Return a leader that has committed write 1 and collected write 2. Time alone does not end the collection."""
     for member in cluster.members:
-        monkeypatch.setattr(member.driver.parts.router._queued, "_collect_ns", 3_600 * NS_PER_S)
+        monkeypatch.setattr(member.driver.parts.requests.router._queued, "_collect_ns", 3_600 * NS_PER_S)
     leader = formed(cluster)
     assert queue(leader, 1)
     assert queue(leader, 2)

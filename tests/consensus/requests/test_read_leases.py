@@ -36,7 +36,9 @@ class Recording(Member):
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     cluster = Cluster(3, tmp_path, member=Recording)
     formed(cluster)
-    cluster.until(lambda: all(member.driver.parts.admission.in_use == versions.NEWEST for member in cluster.members))
+    cluster.until(
+        lambda: all(member.driver.parts.members.admission.in_use == versions.NEWEST for member in cluster.members)
+    )
     yield cluster
     cluster.close()
 
@@ -73,8 +75,8 @@ def test_an_excluded_node_withdraws_its_lease_at_once(cluster: Cluster, leads: b
     excluded, other = (leader, holder) if leads else (holder, leader)
     excluded.turn()
     assert excluded.shown_index() is not None
-    notice = Notice(excluded.driver.parts.admission.me.instance_id, 0, ExclusionReason.OLD_COPY, "an old copy")
-    excluded.receive(encode(other.driver.parts.admission.me, excluded.node.id, [notice]))
+    notice = Notice(excluded.driver.parts.members.admission.me.instance_id, 0, ExclusionReason.OLD_COPY, "an old copy")
+    excluded.receive(encode(other.driver.parts.members.admission.me, excluded.node.id, [notice]))
     excluded.turn()
     assert excluded.shown_index() is None
     assert not excluded.status()["read_lease"]["held"]

@@ -17,8 +17,8 @@ def stamps_are_the_leaders_wall_clock(patches: Patches) -> None:
     original = Driver.run_once
 
     def turn(self: Driver, now_ns: int, wall_ms: int, boot_ns: int) -> None:
-        if self.parts.proposer.log_time.is_known:
-            self.parts.proposer.log_time._base = wall_ms, boot_ns
+        if self.parts.requests.proposer.log_time.is_known:
+            self.parts.requests.proposer.log_time._base = wall_ms, boot_ns
         original(self, now_ns, wall_ms, boot_ns)
 
     patches.setattr(Driver, "run_once", turn)

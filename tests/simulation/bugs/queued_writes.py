@@ -27,7 +27,7 @@ def no_timer_ends_the_collection(patches: Patches) -> None:
 @_bug(symptom="giving up the leadership")
 def a_transfer_leaves_the_collection_behind(patches: Patches) -> None:
     append = Proposer.append_collection
-    patches.edit(Housekeeping, "_change_membership", "parts.proposer.append_collection()", "pass")
+    patches.edit(Housekeeping, "_change_membership", "requests.proposer.append_collection()", "pass")
     patches.setattr(Proposer, "append_collection", lambda self: self._raft.transferring != NOBODY or append(self))
 
 

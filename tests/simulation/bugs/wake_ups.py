@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.simulation.bugs.planting import Patches, bug
 from tests.simulation.cluster import Cluster
-from vaultdb.consensus.dispatcher import Dispatcher
 from vaultdb.consensus.housekeeping import Housekeeping
+from vaultdb.consensus.requests.owner import Requests
 from vaultdb.raft.replication import Replication
 
 
@@ -16,10 +16,10 @@ def an_acknowledgement_does_not_reopen_the_window(patches: Patches) -> None:
 
 @bug(seeds=50, symptom="sleeps although a request must time out")
 def a_waiting_proposal_sets_no_timer(patches: Patches) -> None:
-    patches.edit(Housekeeping, "run", "len(parts.router) > 0", "False")
+    patches.edit(Housekeeping, "run", "requests.is_waiting", "requests.reads.has_work or len(requests.administration)")
 
 
 @bug(seeds=50, symptom="sleeps although a key must expire")
 def a_new_expiry_time_sets_no_timer(patches: Patches) -> None:
     patches.setitem(Cluster.__init__.__kwdefaults__, "ttl_ms", 300)
-    patches.edit(Dispatcher, "_applied", "parts.proposer.due_ns = 0", "pass")
+    patches.edit(Requests, "on_applied", "self.proposer.wake()", "pass")

@@ -1,5 +1,6 @@
 """Cluster membership.
 
+owner.py                               creates the parts below, and passes events and time to them
 bootstrap.py, founding.py, new_log.py  whether a node without data founds a cluster or waits for one
 tracker.py                             following the membership in the log
 administration.py, changes.py          requests to list or change the members

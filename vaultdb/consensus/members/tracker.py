@@ -11,7 +11,6 @@ from vaultdb.consensus.members.key_exchange import KeyExchange
 from vaultdb.consensus.members.upgrade import UpgradeStatus, upgrade_status, version_announcement
 from vaultdb.consensus.peers import roster as rosters
 from vaultdb.consensus.peers.addresses import AddressBook
-from vaultdb.consensus.retention import LogRetention
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, Role
@@ -25,20 +24,13 @@ class MembershipTracker:
     """Holds the newest membership and its roster, and keeps trust, addresses and keys in step with them."""
 
     def __init__(
-        self,
-        raft: RaftNode,
-        peers: Peers,
-        admission: Admission,
-        addresses: AddressBook,
-        keys: KeyExchange,
-        retention: LogRetention,
+        self, raft: RaftNode, peers: Peers, admission: Admission, addresses: AddressBook, keys: KeyExchange
     ) -> None:
         self._raft = raft
         self._peers = peers
         self._admission = admission
         self._addresses = addresses
         self._keys = keys
-        self._retention = retention
         self._logger = logger("consensus")
         self._apply_membership()
         self.connect()
@@ -98,7 +90,6 @@ class MembershipTracker:
         if in_use != self._admission.in_use:
             self._versions_changed()
         self._addresses.membership_changed(self._membership, self.roster, self._peers.connected)
-        self._retention.membership_changed()
         self._keys.membership_changed(self._raft.membership_index, self.roster, committed_roster)
 
     def _versions_changed(self) -> None:

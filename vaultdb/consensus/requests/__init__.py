@@ -1,5 +1,6 @@
 """Writes and reads of the api process.
 
+owner.py                     creates the parts below, and passes events and time to them
 proposer.py                  what happens to the waiting writes, and when the next entry is due
 router.py, proposals.py      proposing, forwarding and retrying writes
 group_commit.py              waiting for more proposals, so that they share an entry

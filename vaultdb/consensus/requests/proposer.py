@@ -43,9 +43,11 @@ class Proposer:
         self.leader_term = 0
         """The term that this node leads according to the last Ready, or 0."""
         self.due_ns = 0
-        """The `boot_ns` at which `route` must be called even if no input arrives. An event that may make an entry due
-        sets it to 0.
-        """
+        """The `boot_ns` at which `route` must be called even if no input arrives."""
+
+    def wake(self) -> None:
+        """Have `route` called in this or the next iteration, after an event that may have made an entry due."""
+        self.due_ns = 0
 
     def route(self) -> None:
         """Propose, forward, hold or refuse the waiting proposals. Call `schedule` at the end of the same iteration."""
