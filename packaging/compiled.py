@@ -34,6 +34,7 @@ COMPILED = (
     *(f"api/http/server/{name}" for name in ("connection", "connections", "request", "request_cache", "state")),
     *(f"api/resp/{name}" for name in ("connection", "dispatcher", "merging", "parser", "pipeline", "writer")),
     *(f"api/resp/txn/{name}" for name in ("attempt", "buffer", "commits", "optimistic", "pages", "scheduler")),
+    "api/resp/txn/steps",
     "api/resp/pubsub/events",  # Only a compiled class can inherit from a compiled class.
     "api/transport/connections",
 )

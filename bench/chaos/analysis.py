@@ -12,7 +12,18 @@ from bench.chaos.nemesis import NOT_INJECTED, NemesisEvent
 from bench.chaos.progress import STALL_S_MAX, HealthyMajority
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import collections, conflated, expiring, feed, hot_keys, limited, queued, scripts, transact
+from bench.chaos.workload import (
+    collections,
+    conflated,
+    expiring,
+    feed,
+    hot_keys,
+    limited,
+    pipelines,
+    queued,
+    scripts,
+    transact,
+)
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -48,6 +59,7 @@ def violations(run: ChaosRun) -> list[ConsistencyViolation]:
         *collections.violations(run.records, run.queues),
         *scripts.violations(run.records, traces),
         *expiring.violations(run.records, run.switched_ns),
+        *(ConsistencyViolation(message) for record in run.records for message in record.wrong_pipelines),
         *transact.violations(traces),
     ]
 
@@ -116,7 +128,7 @@ def void_reasons(run: ChaosRun) -> list[str]:
     # Large commits are too expensive to be frequent. The check of progress requires one after the faults.
     reasons = [f"void: no {kind} succeeded" for kind, count in done.items() if not count and kind != scripts.LARGE]
     separate = (*hot_keys.KINDS, *collections.KINDS, *scripts.KINDS, expiring.KIND, feed.KIND, queued.KIND)
-    mixed = done.total() - sum(done[kind] for kind in separate)
+    mixed = done.total() - done[pipelines.KIND] - sum(done[kind] for kind in separate)
     majority = HealthyMajority(run.impairments, run.answers_ns, run.start_ns, run.healing_ns)
     if mixed < (required := max(_OPERATIONS_MIN, round(_OPERATIONS_PER_S_MIN * majority.seconds))):
         reasons.append(f"void: only {mixed} of the required {required} operations")

@@ -28,7 +28,7 @@ from bench.chaos.transports.native import NativeOpTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.watchers import WATCHERS
-from bench.chaos.workload import conflated, feed, queued
+from bench.chaos.workload import conflated, feed, pipelines, queued
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.collections import CollectionLoad, RedisTransport
 from bench.chaos.workload.expiring import ExpiringCounters
@@ -228,7 +228,9 @@ class _ClientWorker:
         workload = WorkloadState(client_id, random.Random(self._generator.random()))
         scripts = ScriptLoad(kind, self._spec.addresses, workload, self._record)
         counters = ExpiringCounters(RedisTransport(self._spec.addresses, workload.rng), workload, self._record)
-        await asyncio.gather(scripts.run(self._stopping), counters.run(self._stopping))
+        transports = [RedisTransport(self._spec.addresses, workload.rng) for _ in range(pipelines.CLIENTS)]
+        mixed = [pipelines.send_rounds(one, workload, self._record, self._stopping) for one in transports]
+        await asyncio.gather(scripts.run(self._stopping), counters.run(self._stopping), *mixed)
 
     async def _run_conflated_feed(self, client_id: int, max_delay_s: float | None) -> None:
         rng = random.Random(self._generator.random())

@@ -46,6 +46,8 @@ class ClientRecord:
     """The outcome of each booking that was made with a script, by its unique name."""
     lost_increments: list[tuple[int, str]] = field(default_factory=list)
     """For each increment that used an overdue counter, the time at which its round began, and a message."""
+    wrong_pipelines: list[str] = field(default_factory=list)
+    """A message for each rule that a mixed Redis pipeline has broken."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

@@ -39,6 +39,8 @@ def run(seed: int, steps: int = STEPS, without: Collection[str] = (), patience_s
         omitted = {*without, *(() if world.has_costly_writes else (one.__name__ for one in COSTLY_WRITES))}
         if not world.defers_expiry:
             omitted.add("deferred_expiry")
+        if not world.has_pipelines:
+            omitted.add("mixed_pipeline")
         writes = {write: frequency for write, frequency in WRITES.items() if write.__name__ not in omitted}
         readers: dict[str, Callable[[], None]] = {one.__name__: partial(one, world) for one in READERS}
         readers |= {one.__name__: one(world) for one in FOLLOWERS}

@@ -29,7 +29,7 @@ def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
     counts = sum((run(seed, steps=150) for seed in (1, 2, 3, 4)), Counter[str]())
     # The number of a contended transaction's attempts depends on the machine, so the costly writes have separate runs.
     counts += run(101, steps=80, without=["contended"]) + run(100, steps=60, without=["large_commit"])
-    counts += run(400, steps=60)
+    counts += run(400, steps=60) + run(800, steps=60)
     assert [name for name in (*NAMES, "refused") if not counts[name]] == []
 
 

@@ -77,6 +77,8 @@ class World:
         """Only some runs have the commands for bitmaps and types, which leave fewer values that can be incremented."""
         self.defers_expiry = seed % 800 >= 400
         """Only some runs defer expiry, so that the lower seeds keep finding the planted bugs."""
+        self.has_pipelines = seed % 1_600 >= 800
+        """The same applies to mixed pipelines."""
         self.has_costly_writes = seed % 200 >= 100
         """Only some runs have large commits, because their values slow down all readers."""
         stack.enter_context(patch("vaultdb.btree.pages.LEAF_BYTES_MAX", 20))

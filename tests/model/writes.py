@@ -40,8 +40,15 @@ from tests.model.redis_commands import (
     Effect,
     collection,
     consumer_group,
+    get,
     import_part,
+    incrby,
+    publish,
+    set_,
     set_large,
+)
+from tests.model.redis_commands import (
+    delete as redis_delete,
 )
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from vaultdb import AsyncClient, errors, limits
@@ -540,6 +547,23 @@ def multi(world: World) -> None:
 def script(world: World) -> None:
     _load_script(world)
     _redis(world, world.random.randint(1, 5), _as_script)
+
+
+@write(20)
+def mixed_pipeline(world: World) -> None:
+    """Plain writes share a commit with a request that reads first and with a message. Each keeps its own revision."""
+    calls = [
+        world.pick((get, set_, redis_delete, incrby))(world, world.key()) for _ in range(world.random.randint(2, 8))
+    ]
+    calls.append(publish(world, world.key()))
+    requests = [request for request, _ in calls]
+    world.note(*requests)
+    first, _, *rest = world.redis.ask_all([requests[0], ("TTL", "none"), *requests[1:]])
+    for (_, effect), reply in zip(calls, [first, *rest], strict=True):
+        draft = world.model.draft()
+        expect(_with_failures([reply]), [_reply_of(effect, draft)])
+        world.model.commit(draft)
+    world.changed_no_key()
 
 
 @write(3)

@@ -34,7 +34,7 @@ _JSON = b'{"a":"1"}'
 _TURN_MS, _WAIT_MS = 500, 10_000
 
 Entry = tuple[int, list[Any]]
-"""The time since the previous entry in ms, and the commands."""
+"""The time since the previous entry in ms, and the commands. True begins a group, and False ends it."""
 
 
 def effects(node: Node, time_ms: int, requests: bytes) -> Document:
@@ -64,9 +64,10 @@ def record(folder: Path) -> None:
         *_deferred_expiry(),
         *_unrecorded_keys(),
         *_overdue_keys(),
+        *_steps(),
     ):
         time_ms += pause_ms
-        requests = pack([*enumerate(commands, 1)])
+        requests = pack([one if type(one) is bool else (number, one) for number, one in enumerate(commands, 1)])
         entries.append({"time_ms": time_ms, "requests": requests.hex(), "effects": effects(node, time_ms, requests)})
     folder.mkdir(exist_ok=True)
     (folder / LOG).write_text(text_of({"in_use": NEWEST._asdict(), "entries": entries}) + "\n", encoding="utf-8")
@@ -167,6 +168,17 @@ def _overdue_keys() -> Iterator[Entry]:
     yield 1, [put, c.put([(b"%x" % number, b"") for number in range(limits.EXPIRIES_PER_ENTRY)], ttl_ms=99)]
     yield 100, writes
     yield 1, []
+
+
+def _steps() -> Iterator[Entry]:
+    def step(number: int, op: Any = None) -> c.Txn:
+        return c.txn([c.compare_after(number)], [op or c.increment(b"steps", 1)])
+
+    first = c.txn([c.compare_exists(b"steps", False)], [c.op_put(b"text", b"x")])
+    push = c.StoreOp(c.STORE, b"tasks", Summary("list", 1, 1).packed(0), bytes(16), 0, 0, 0)
+    wait = [c.TXN, [[b"tasks", c.WAIT, c.EQUAL, [1, 1, _TURN_MS, _WAIT_MS, "list", [b"tasks"]]]], [], []]
+    yield 1, [wait, True, first, step(1), step(2, push), step(3, c.increment(b"text", 1)), step(4), False]
+    yield 1, [True, first, step(1), False, True, step(0), step(2), False, step(0)]
 
 
 if __name__ == "__main__":

@@ -282,7 +282,17 @@ def test_waiting_requests_keep_their_promises(first: int, seeds: int) -> None:
     figures = Counter[str]()
     for seed in range(first, first + seeds):
         figures.update(run_seed(TRANSACTION_SEEDS + seed).figures())
-    for name in ("turns", "holds", "waiters", "pieces", "blocking_pops", "abandoned", "revocations", "expiries"):
+    for name in (
+        "turns",
+        "holds",
+        "waiters",
+        "pieces",
+        "steps",
+        "blocking_pops",
+        "abandoned",
+        "revocations",
+        "expiries",
+    ):
         assert figures[name] > seeds / 2, name
     assert all(figures[f"fault_{name}"] for name in ("crash", "partition", "lag", "loss"))
 

@@ -278,6 +278,8 @@ class ConsensusProcess:
         return self._applied is None or self._applied.has_recent_reads(monotonic_ns())
 
     def _send_to_storage(self, message: bytes) -> bool:
+        if self._applied is not None:  # The api must not see an entry that is ahead of its clock.
+            self._applied.publish_log_time(self._driver.parts.requests.proposer.log_time.offset_ns)
         return self._waiter.send(self._local, ipc.STORAGE, message)
 
 

@@ -5,6 +5,7 @@
 and `historical` for reads of earlier revisions. Some loads are separate from the mix: `hot_keys` keeps read leases in
 use on all nodes, `feed` checks the order of a client's concurrent puts, `conflated` publishes with `client.feed()`,
 `queued` checks asynchronous writes, `collections` uses Redis collections as queues, `scripts` books orders, some in
-large commits, at a price that keeps changing, `expiring` increments counters after their deadline, and
-`limited` exceeds the limit of a token. Only presets use `redis_py`, for that library's lock and WATCH.
+large commits, at a price that keeps changing, `expiring` increments counters after their deadline,
+`pipelines` mixes Redis commands, and `limited` exceeds the limit of a token. Only presets
+use `redis_py`, for that library's lock and WATCH.
 """

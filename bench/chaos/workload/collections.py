@@ -14,8 +14,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
 from typing import Any
 
+import hiredis
+
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.transports.base import ATTEMPT_TIMEOUT_S
 from bench.chaos.transports.native import NativeOpTransport, NativeSocket
 from bench.checkers import queues
 from bench.checkers.history import UNMODELLED_PREFIX
@@ -62,6 +65,20 @@ class RedisTransport(NativeOpTransport):
                 raise (error if kind is None else kind(str(error))) from None
 
         return await self.send_with_retries(attempt, is_write=False, same_node=False)
+
+    async def pipeline(self, requests: Sequence[_Words]) -> list[Any]:
+        """Sends all requests at once. Returns their replies, among which are errors. Raises Unavailable or Unknown."""
+
+        async def attempt(node: MachineAddress, _: str | None) -> list[Any]:
+            with contextlib.closing(await NativeSocket.open(node)) as connection:
+                connection.writer.write(b"".join(hiredis.pack_command(tuple(words)) for words in requests))
+                try:
+                    async with asyncio.timeout(max(self.timeout_s, 2 * ATTEMPT_TIMEOUT_S)):
+                        return [await connection.next() for _ in requests]
+                except TimeoutError as error:
+                    raise Unknown("the node does not answer") from error
+
+        return list(await self.send_with_retries(attempt, is_write=False, same_node=False))
 
 
 class CollectionLoad:

@@ -110,6 +110,46 @@ async def test_waiters_are_woken_in_order_and_only_as_many_as_there_are_elements
     assert listed.count(b"flags=b") == 7
 
 
+@pytest.mark.usefixtures("unregistered")
+@pytest.mark.parametrize(
+    ("command", "writes", "served"),
+    [
+        ("BLMPOP 0 1 list LEFT COUNT 2", ["RPUSH list a b c d"], 2),
+        (READ_GROUP, ["XADD q * f v"], 1),
+        (READ_GROUP, ["XADD q * f v"] * 5, 5),
+        (READ_GROUP.replace("COUNT 1", "COUNT 2"), ["XADD q * f v"] * 5, 3),
+        (READ_GROUP, ["XGROUP DESTROY q g"], 20),
+        ("XREAD BLOCK 0 STREAMS q $", ["XGROUP CREATE q other $"], 0),
+        ("XREAD BLOCK 0 STREAMS q $", ["XADD q * f v"], 20),
+    ],
+)
+@in_loop
+async def test_a_change_wakes_only_the_waiters_that_can_use_it(command: str, writes: list[str], served: int) -> None:
+    """One more waiter may try, to find out whether the change concerns it."""
+    world = World()
+    await world.ask("XGROUP CREATE q g $ MKSTREAM")
+    clients = [await world.block(command) for _ in range(20)]
+    woken = []
+    for client in clients[served + 1 :]:
+        client.session.waiter.wake = lambda: woken.append(1)
+    await world.ask("MULTI", *writes, "EXEC")
+    for client in clients[:served]:
+        assert await client.replies() != [None]
+    await clients[-1].settle()
+    assert (woken, [client.session.is_blocked for client in clients[served:]]) == ([], [True] * (20 - served))
+
+
+@in_loop
+async def test_a_reader_that_leaves_a_stream_passes_its_wake_up_on() -> None:
+    world = World()
+    await world.ask("XGROUP CREATE q g $ MKSTREAM")
+    first, second = [await world.block(READ_GROUP) for _ in range(2)]
+    wake = first.session.waiter.wake
+    first.session.waiter.wake = lambda: (wake(), first.protocol.connection_lost(None))
+    await world.ask("XADD q 1-1 f v")
+    assert await second.replies() == [[[b"q", [[b"1-1", [b"f", b"v"]]]]]]
+
+
 @pytest.mark.parametrize("first", ["BLPOP other q 0", "BLMOVE q text LEFT LEFT 0"])
 @in_loop
 async def test_a_waiter_that_leaves_the_element_passes_its_wake_up_on(first: str) -> None:

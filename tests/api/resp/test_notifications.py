@@ -63,6 +63,8 @@ STEPS = [
     ("XREADGROUP GROUP g c STREAMS x >", "x:xgroup-createconsumer"), ("XCLAIM x g c 0 1-1; XACK x g 1-1", ""),
     ("XGROUP DELCONSUMER x g c", "x:xgroup-delconsumer"),
     ("""EVAL "redis.call('SETEX', 'e', 99, 1) redis.call('SADD', 'z', 1)" 0""", "e:set e:expire z:sadd"),
+    ("SET p 1; SADD q 1; DEL q; APPEND p 1; DEL p", "p:set q:sadd q:del p:append p:set p:del"),
+    ("SADD q 1; SET p 1; EXPIRE p 99; INCR r", "q:sadd p:set p:expire r:set r:incrby"),
     ("VAULT.IDEMPOTENT once SADD z 2; VAULT.IDEMPOTENT once SADD z 2", "z:sadd"),
 ]  # fmt: skip
 

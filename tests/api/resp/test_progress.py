@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
-from unittest.mock import ANY
+from unittest.mock import ANY, patch
 
 import pytest
 
@@ -25,7 +25,7 @@ from vaultdb.api.resp.txn.attempt import TxnAttempt
 from vaultdb.api.resp.txn.batches import MergeLimit
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.txn.jobs import ScriptJob
-from vaultdb.errors import Unavailable
+from vaultdb.errors import Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.encoding import rows
 from vaultdb.kv.waiting.turns import hash_held_keys
@@ -203,6 +203,83 @@ def test_waiters_of_several_nodes_are_served_in_order_before_the_pusher(pop: Any
         assert [await waiter.replies() for waiter in waiters] == [[[b"q", item]] for item in (b"a", b"b", b"c")]
         await until(lambda: not node.gate.turn_listeners)
         assert b"other" not in node.gate.awaited_keys
+
+    asyncio.run(scenario())
+
+
+async def waiting_in_order(ports: list[Any], pop: Any) -> list[PatientClient]:
+    workers = [PatientClient(connections=port) for port in ports]
+    for number, worker in enumerate(workers, 1):
+        worker.send(pop)
+        await until(lambda: registered(worker.node) == number)  # noqa: B023
+        await turns()
+    return workers
+
+
+@pytest.mark.usefixtures("only_turns_wake")
+@pytest.mark.parametrize("pop", [("BLPOP", "other", "q", 0), ("BLMOVE", "q", "taken", "LEFT", "RIGHT", 0)])
+@pytest.mark.parametrize(("nodes", "commits_max"), [("0" * 20, 3), ("0" * 9 + "1" + "0" * 10, 6)])
+def test_the_waiters_of_a_node_that_are_next_in_line_share_a_commit(pop: Any, nodes: str, commits_max: int) -> None:
+    async def scenario() -> None:
+        node = LoopNode()
+        ports = [connections_of(node, 30) for _ in range(2)]
+        *workers, last = await waiting_in_order([ports[int(number)] for number in f"{nodes}0"], pop)
+        node.messages.clear()
+        await PatientClient(node).ask(("RPUSH", "q", *range(20)))
+        jobs = [(await worker.replies())[0] for worker in workers]
+        assert [int(job[1] if pop[0] == "BLPOP" else job) for job in jobs] == [*range(20)]
+        await until(lambda: registered(node) == 1)
+        assert node.backends.revision < commits_max, "the registrations are removed together, in a further commit"
+        assert last.session.is_blocked
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.usefixtures("only_turns_wake")
+@pytest.mark.parametrize("fault", ["disconnection", "unknown outcome"])
+def test_no_job_of_a_shared_commit_is_lost_or_taken_twice(fault: str) -> None:
+    async def scenario() -> None:
+        node = LoopNode()
+        workers = await waiting_in_order([connections_of(node)] * 3, ("BLPOP", "q", 0))
+        execute = TxnAttempt.execute
+
+        def disturb(attempt: TxnAttempt, *rest: Any) -> Any:
+            outcome = execute(attempt, *rest)
+            if len(attempt.transaction.calls) == 3 and fault == "unknown outcome":
+                node.error_after_write = Unknown("lost")
+            elif len(attempt.transaction.calls) == 3 and not workers[1].protocol.is_lost:
+                workers[1].protocol.connection_lost(None)
+            return outcome
+
+        with patch.object(TxnAttempt, "execute", disturb):
+            await PatientClient(node).ask(("RPUSH", "q", *"abcd"))
+            replies = [await worker.replies() for worker in workers]
+        left = await PatientClient(node).ask(("LRANGE", "q", 0, -1))
+        if fault == "disconnection":
+            assert (replies, left) == ([[[b"q", b"a"]], [], [[b"q", b"b"]]], [[b"c", b"d"]])
+        else:
+            assert (replies, left) == ([["-UNKNOWN lost"]] * 3, [[b"d"]])
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.usefixtures("only_turns_wake")
+def test_a_merged_script_does_not_take_the_job_of_a_waiter(run: Run) -> None:
+    async def scenario(client: Client) -> None:
+        (worker,) = await waiting_in_order([client.connections], ("BLPOP", "q", 0))
+        pop = ("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "q")
+        assert await client.ask_all([("INCR", "n"), ("INCR", "n"), ("RPUSH", "q", "job"), pop]) == [1, 2, 1, None]
+        assert await worker.replies() == [[b"q", b"job"]]
+
+    run(scenario)
+
+
+@pytest.mark.usefixtures("only_turns_wake")
+def test_a_push_in_a_later_step_wakes_a_waiter() -> None:
+    async def scenario() -> None:
+        (worker,) = await waiting_in_order([connections_of(LoopNode())], ("BLPOP", "q", 0))
+        await PatientClient(worker.node).ask(("INCR", "n"), ("INCR", "n"), ("RPUSH", "q", "job"))
+        assert await worker.replies() == [[b"q", b"job"]]
 
     asyncio.run(scenario())
 

@@ -13,7 +13,7 @@ from bench.chaos import controls
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.watchers import NativeRecordingWatcher
-from bench.chaos.workload import expiring, scripts
+from bench.chaos.workload import expiring, pipelines, scripts
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.collections import RedisTransport
 from bench.checkers.watches import WatchTrace
@@ -82,6 +82,22 @@ def test_only_increments_of_overdue_counters_are_reported(address: MachineAddres
 
     asyncio.run(run())
     assert [len([*expiring.violations([record], switched_ns)]) for switched_ns in (0, 1 << 62)] == [lost, 0]
+
+
+class RepeatedPipelines(RedisTransport):
+    """A planted bug: the first request of a pipeline is executed twice."""
+
+    async def pipeline(self, requests: Any) -> list[Any]:
+        return (await super().pipeline([requests[0], *requests]))[1:]
+
+
+@pytest.mark.system
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [RedisTransport, RepeatedPipelines])
+def test_only_a_wrong_pipeline_is_reported(address: MachineAddress, kind: type) -> None:
+    transport = kind([address], random.Random(1))
+    transport.timeout_s = PATIENCE_S
+    assert bool(asyncio.run(pipelines.run_round(transport, kind.__name__))) == (kind is RepeatedPipelines)
 
 
 def test_an_acknowledged_booking_must_have_taken_effect() -> None:

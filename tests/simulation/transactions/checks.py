@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.kv.memory_store import MemoryStore
 from tests.simulation.checkers import Violation
-from tests.simulation.transactions.clients import Client, Request
+from tests.simulation.transactions.clients import MIXED, Client, Request
 from tests.simulation.transactions.node import Proposal
 from tests.simulation.world import World, in_seconds
 from vaultdb import limits
@@ -26,7 +26,7 @@ _EXPIRY_LATE_MS_MAX = limits.HOLD_MS_MAX + 200
 """A holder may defer the expiry of its keys, which then waits for the next entry."""
 _TAG = re.compile(rb"<(\d+)\.(\d+)>")
 _KINDS = {commands.PIECE: "piece", commands.ASSEMBLE: "large_commit"}
-_TARGETS = {commands.TURN: "turn", commands.HOLD: "hold", commands.WAIT: "waiter"}
+_TARGETS = {commands.TURN: "turn", commands.HOLD: "hold", commands.WAIT: "waiter", commands.AFTER: "step"}
 
 
 class Checks:
@@ -44,6 +44,7 @@ class Checks:
         self.machine.activate_versions(NEWEST)
         self._contents: dict[bytes, list[bytes]] = {}
         """The elements of each list, and the fields of the hash."""
+        self._hits = 0
 
     # The checks of each log entry.
 
@@ -77,11 +78,14 @@ class Checks:
         self._world.note(f"{node.name} commits a {kind} by {author or 'itself'}, which changes {[*changes][:4]}")
         if (late_ns := proposal.sent_ns - node.revoked_ns.get(author, proposal.sent_ns)) > self._pace_ns:
             raise Violation(f"{node.name} proposed a {kind} for {author} {in_seconds(late_ns)} s after its revocation")
+        self._check_counters(changes)
         before, after = Counter[bytes](), Counter[bytes]()
         for key, value in changes.items():
             if value is not None and kind != "hold" and 0 < binding_of(value)[0] <= self.machine.clock_ms:
                 self.late_writes.append(key)
-            if key.startswith(b"ttl/"):
+            if key.startswith(limits.MESSAGE_PREFIX) and value is not None:
+                self._record(self._request_of(value[VALUE_FIELD]), proposal)
+            if key.startswith((b"ttl/", limits.MESSAGE_PREFIX)):
                 continue
             before.update(self._contents.get(key, ()))
             self._contents[key] = self._contents_of(value)
@@ -92,6 +96,16 @@ class Checks:
             self._record(self._request_of(element), proposal)
         for element in (before - after).elements():
             self._record(self._pop_of(author, element, proposal), proposal, element)
+
+    def _check_counters(self, changes: dict[bytes, Any]) -> None:
+        """Only plain writes change `hits`, and only one MULTI block changes `left` and `right`."""
+        hits, left, right = (changes.get(f"{MIXED}{name}".encode()) for name in ("hits", "left", "right"))
+        if (left is None) != (right is None):
+            raise Violation("a MULTI block was not atomic")
+        if hits is not None:
+            if int(hits[VALUE_FIELD]) > self._hits + 1:
+                raise Violation(f"the history lacks the value {self._hits + 1} of a counter")
+            self._hits = int(hits[VALUE_FIELD])
 
     def _contents_of(self, value: Any) -> list[bytes]:
         if not (root := root_of(value)):

@@ -11,6 +11,7 @@ import asyncio
 import math
 from collections import deque
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 import hiredis
@@ -21,7 +22,9 @@ from vaultdb import limits
 from vaultdb.runtime.clock import wall_ms
 
 LISTS = ("list/a", "list/b")
-READS = ("GET", "LRANGE", "HKEYS", "SMEMBERS")
+READS = ("GET", "LRANGE", "LLEN", "HKEYS", "SMEMBERS")
+MIXED = "ttl/mixed/"
+"""The prefix of the keys of mixed pipelines that store no tag."""
 OPERATIONS_MAX = 100
 """The simulation's limit for one command. A script that writes more keys is replicated in pieces."""
 _SCRIPT = """
@@ -102,6 +105,7 @@ class Client(asyncio.Transport):
         self.requests: list[Request] = []
         self.unanswered: deque[Request] = deque()
         self.left_ns: int | None = None
+        self._mixed: list[Request] = []
         self._world, self._number = world, number
         self._reader = hiredis.Reader()
         self._unsent: list[Request] = []
@@ -130,7 +134,7 @@ class Client(asyncio.Transport):
         elif len(commands) > 1:
             sent = [["MULTI"], *commands, ["EXEC"]]
         name = sent[0][0]
-        if once or (name not in ("AUTH", "MULTI", "BLPOP", "BLMOVE", *READS) and self._world.chance(0.2)):
+        if once or (name not in ("AUTH", "MULTI", "BLPOP", "BLMOVE", "PUBLISH", *READS) and self._world.chance(0.2)):
             sent = [["VAULT.IDEMPOTENT", tag, *sent[0]]]
         self._world.note(f"{tag} is {sent[0][0]}: {text[:80]}")
         packed = b"".join(hiredis.pack_command(tuple(words)) for words in sent)
@@ -197,6 +201,30 @@ class Client(asyncio.Transport):
                 self.add("SET done/@ 1; SET price 2", keys="")
             case _:
                 self.add_script(rng.choice(("compute", "quote", "quote", "fill")), steps)
+
+    def add_mixed(self, *, is_plain: bool = False) -> None:
+        """Add a request that can share its commit. With `is_plain`, it competes with those that read first."""
+        rng, value = self._world.rng, 1_000 * (100 * self._number + len(self.requests))
+        texts = [f"SET #price {value}", "INCR #hits", "INCR #stock", "DEL #queue", "INCR #left; INCR #right"]
+        if not is_plain:
+            texts += [
+                *("INCR #hits", "INCR #hits", "PEXPIRE #hits 900000", "GET #hits", "GET #price", "LLEN #queue"),
+                *(f"RPUSH #queue {value}", "SADD #seen old", f"SET #price {value} XX", f"HSET #cart {value} 1"),
+                *("SET done/@ 1", "RPUSH mixed/list @", "PUBLISH news @", "HSET mixed/hash @ 1; GET #price"),
+                *(
+                    "script: INCR #stock; GET #price",
+                    "script: SET done/@ 1; LLEN #queue",
+                    f"script: SET #price {value}",
+                ),
+            ]
+        _, is_script, text = rng.choice(texts).replace("#", MIXED).rpartition("script: ")
+        keys = rng.choice(("", text.split()[1].strip(";"))) if is_script else None
+        self._mixed.append(self.add(text, keys=keys, writes="@" in text))
+
+    @cached_property
+    def ordered_requests(self) -> list[Request]:
+        """The requests whose order the oracle checks at the end, although they may store no tag."""
+        return [request for request in self._mixed if request.has_succeeded]
 
     def send(self) -> None:
         requests, self._unsent = self._unsent, []

@@ -96,6 +96,7 @@ class TransactionCluster:
         faults = [self._disturb(node) for node in self._nodes if self._has_faults]
         clients = [*map(self._use, range(_CLIENTS)), self._clear_cache(), self._delay_pop()]
         clients += [self._write_late("ttl/many/"), self._write_late("ttl/deferred/"), self._abandon_refusal()]
+        clients += [self._mix(is_plain=not number) for number in range(3)]
         await asyncio.gather(*clients, *[self._retry() for _ in range(8)], self._revoke(), *faults)
         await self._until("a closed connection is still busy", lambda: not any(n.connections.open for n in self._nodes))
         await asyncio.sleep(10)
@@ -143,6 +144,16 @@ class TransactionCluster:
                     client.add_random(has_own_token=has_own_token)
                 await self._exchange(client)
         client.leave()
+
+    async def _mix(self, *, is_plain: bool) -> None:
+        """Send mixed pipelines at the same moments as other clients, so that they conflict."""
+        for _ in range(4):
+            await asyncio.sleep(1.5 - self.loop.time() % 1.5 + self._rng.random() / 100)
+            client = await self._connect(_LASTING_TOKENS[0])
+            for _ in range(self._rng.choice((2, 4) if is_plain else (3, 8, 12))):
+                client.add_mixed(is_plain=is_plain)
+            await self._exchange(client)
+            client.leave()
 
     async def _clear_cache(self) -> None:
         """Have a script delete keys of which at least one expires during each of its runs."""

@@ -60,7 +60,13 @@ class Execution:
 
     @cached_property
     def keys(self) -> frozenset[str]:
-        return frozenset(key for words in self.commands for key in _keys_of(words))
+        return frozenset(key for words in self.commands for key in _keys_of(words)).union(self._order_keys)
+
+    @cached_property
+    def _order_keys(self) -> list[str]:
+        """The key that holds the position of the connection's next request, if this one must keep its order."""
+        is_ordered = self.request in self.request.client.ordered_requests
+        return [f"~order of {self.request.client.requests[0].tag}"] if is_ordered else []
 
     def step(self, state: Any) -> tuple[bool, Any]:
         draft, replies = Draft({key: state[key] for key in self.keys if key in state}, 0, 0, 0), []
@@ -74,7 +80,11 @@ class Execution:
                 replies.append(self._execute(draft, words))
         reply = replies if self.request.name in ("MULTI", "EVAL") else replies[0]
         expected = sorted(self.reply) if self.request.name in ("HKEYS", "SMEMBERS") else self.reply
-        fits = reply == expected and bool(draft.changes or not self.request.revision)
+        fits = reply == expected and bool(draft.changes or not self.request.revision or self.request.name == "PUBLISH")
+        for key in self._order_keys:
+            position = self.request.client.ordered_requests.index(self.request)
+            fits &= position == int(draft.entry(key).value or 0)
+            draft.put(key, Item(b"%d" % (position + 1)))
         return fits, {key: draft.keys.get(key) for key in draft.changes}
 
     def _uses_overdue_key(self, state: Any, draft: Draft, words: Sequence[str]) -> bool:
@@ -87,6 +97,8 @@ class Execution:
         match name:
             case "GET":
                 return ANY if key.startswith("secret/") else draft.entry(key).value
+            case "PUBLISH":
+                return 0
             case "LLEN" | "HLEN":
                 return len(item.elements)
             case "LRANGE" | "HKEYS" | "SMEMBERS":
@@ -182,6 +194,7 @@ def _operations(request: Request) -> Iterator[RecordedOp]:
 def _keys_of(words: Sequence[str]) -> list[str]:
     pair = words[1:3]
     keys = {"MSET": words[1::2], "LMOVE": pair, "BLMOVE": pair, "BLPOP": words[1:-1], "WORK": (), "AUTH": ()}
+    keys["PUBLISH"] = ()
     return [key for key in keys.get(words[0], words[1:2]) if not key.startswith("secret/")]
 
 

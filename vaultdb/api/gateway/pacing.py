@@ -37,6 +37,10 @@ class WritePacer:
         self._last_queued = 0
         """The request number of the last asynchronous write that was sent."""
 
+    @property
+    def is_saturated(self) -> bool:
+        return self.is_contended and self._expected_writers >= _WRITERS_MIN
+
     def update(self) -> None:
         """Begin, continue or end the wait. Call this after each new write and, during a wait, after each reply."""
         if self._is_due:

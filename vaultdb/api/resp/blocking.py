@@ -255,7 +255,10 @@ class BlockedClients:
         if (ticket := waiter.usable_ticket) is None or not ticket.followers:
             return None
         by_number = {one.ticket.number: one for one in self._rivals(waiter) if one.ticket is not None}
-        next_in_line, ticket.followers = [by_number[number] for number in ticket.followers if number in by_number], []
+        next_in_line, ticket.followers = (
+            [by_number[number] for number in takewhile(by_number.get, ticket.followers)],
+            [],
+        )
         session = waiter.session
         followers = [
             *takewhile(lambda one: one.node is node and one.session.protocol == session.protocol, next_in_line)
@@ -333,7 +336,7 @@ class BlockedClients:
                 for other in islice(audience, count):
                     other.wake()
             elif waiter.is_due:
-                self._wake(key, waiter.kind, 1 if waiter.blocked is None else waiter.blocked.count)
+                self._wake(key, waiter.kind, 1 if waiter.blocked is None else waiter.blocked.elements)
 
     def _wake(self, key: bytes, kind: str, elements: int) -> None:
         """Wake the oldest waiters that would take this many elements. The cluster wakes those that are registered."""
@@ -341,7 +344,7 @@ class BlockedClients:
         for waiter in self._waiters[key].get(kind, ()):
             if elements <= 0 or tickets == _WOKEN_TICKETS_MAX:
                 break
-            elements -= 1 if waiter.blocked is None else waiter.blocked.count
+            elements -= 1 if waiter.blocked is None else waiter.blocked.elements
             if not waiter.expects_turn:
                 waiter.wake()
                 tickets += waiter.usable_ticket is not None

@@ -21,7 +21,7 @@ from itertools import islice, repeat
 from vaultdb import limits
 from vaultdb.api.load.slow_log import REDIS
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.node import Node
+from vaultdb.api.model.node import Node, UnrestrictedNode
 from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.blocking import CANCELLED, Waiter
@@ -82,7 +82,7 @@ class CommandDispatcher:
 
     def __init__(
         self,
-        node: Node,
+        node: UnrestrictedNode,
         session: RedisSession,
         writer: RespWriter,
         on_progress: Callable[[], None],
@@ -112,6 +112,7 @@ class CommandDispatcher:
         """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
         or the token cannot be checked.
         """
+        self._gateway = node
         self._has_refreshed_tokens = False
         """Whether an attempt to read the valid tokens from storage has just finished, so that the next request does not
         start another attempt.
@@ -203,7 +204,8 @@ class CommandDispatcher:
             dequeue()
         if session.has_quit:
             waiting.clear()
-        self._must_merge = batch.has_too_many_reads
+        # Merging costs more CPU time than further batches would, so it pays only while commits are what takes time.
+        self._must_merge = batch.has_too_many_reads and not self._gateway.is_saturated
         if batch.needs_node:
             self._load.write_requests += len(batch.writes)
             assert self._node is not None, "internal error: a command was dispatched before login"

@@ -128,7 +128,7 @@ class Blocked(NamedTuple):
     """The reply inside MULTI and scripts, where nothing waits."""
     arguments: list[bytes] | None = None
     """The arguments for later runs, if they differ."""
-    count: int = 1
+    elements: int = 1
     """The number of elements that a pop takes at most."""
     audience: Hashable = None
     """Equal for the readers of streams that would find the same entries."""

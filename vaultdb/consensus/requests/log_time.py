@@ -66,6 +66,8 @@ class LogTime:
         """The point from which this clock counts, as (timestamp in ms, local time in ns at which that timestamp was
         learned). It is None until the clock has been set.
         """
+        self.offset_ns = 0
+        """What must be added to the local time to get the time of this clock, or 0 until it has been set."""
         self._pending_ms: int | None = newest.stamp_ms or None
         """A timestamp from the log or from storage that the next `update` may set this clock to, or None if none is
         waiting.
@@ -151,7 +153,7 @@ class LogTime:
         return min(due_ns, self._newest_ns + MARK_INTERVAL_MS * NS_PER_MS)
 
     def _begin(self, clock_ms: int, now_ns: int) -> None:
-        self._base = clock_ms, now_ns
+        self._base, self.offset_ns = (clock_ms, now_ns), clock_ms * NS_PER_MS - now_ns
         self._newest_ns = now_ns
 
 

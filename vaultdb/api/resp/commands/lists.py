@@ -113,7 +113,7 @@ def _lmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 def _blmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     keys, at_end, count = parse_multi_pop(arguments[1:], *_ENDS)
     timeout_ms = parse_timeout_ms(arguments[0], buffer.wall_ms)
-    return _take_from_first(buffer, keys, at_end, count) or Blocked(keys, timeout_ms, count=count)
+    return _take_from_first(buffer, keys, at_end, count) or Blocked(keys, timeout_ms, elements=count)
 
 
 def _lmove(buffer: TxnBuffer, arguments: Arguments) -> Reply:

@@ -145,7 +145,7 @@ def _zmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 def _bzmpop(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     keys, highest, count = parse_multi_pop(arguments[1:], *_ENDS)
     timeout_ms = parse_timeout_ms(arguments[0], buffer.wall_ms)
-    return _take_from_first(buffer, keys, highest, count) or Blocked(keys, timeout_ms, count=count)
+    return _take_from_first(buffer, keys, highest, count) or Blocked(keys, timeout_ms, elements=count)
 
 
 def _zrandmember(buffer: TxnBuffer, arguments: Arguments) -> Reply:
