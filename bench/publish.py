@@ -57,12 +57,20 @@ _README_ROWS = {
     "Writes, one connection": "Writes/s, one connection",
 }
 """The rows of the README's table, and the rows of the comparison on the benchmarks page that they repeat."""
+_README_PIPELINE, _PIPELINE = "Pipelines of 40 `SET` and `PUBLISH`, one connection", "`SET`, `PUBLISH`"
+"""The same for the row from the section Pipelines."""
 
 
 def with_current_rates(readme: str, page: str) -> str:
     """Return the README with the rates from the page. Each other store's rate is followed by ours divided by it."""
-    for title, figure in _README_ROWS.items():
-        ours, _source, etcd, redis, valkey = map(str.strip, page.split(f"\n| {figure} |")[1].split("|")[:5])
+
+    def cells(figure: str) -> list[str]:
+        return [cell.strip() for cell in page.split(f"\n| {figure} |")[1].split("|")[:5]]
+
+    rows = {title: cells(figure) for title, figure in _README_ROWS.items()}
+    _commits, ours, valkey, _ratio, redis = cells(_PIPELINE)
+    rows[_README_PIPELINE] = [ours, "–", "–", redis, valkey]
+    for title, (ours, _source, etcd, redis, valkey) in rows.items():
         others = (_with_ratio(rate, ours) for rate in (etcd, valkey, redis))
         readme = re.sub(rf"(?m)^\| {title} \|.*", tables.row([title, ours, *others]), readme)
     return readme
@@ -183,7 +191,7 @@ def main() -> int:
     problems: list[str] = []
     for sections in dict.fromkeys(groups):
         problems += rewrite(sections, arguments.rows)
-        if Section(PAGES["benchmarks"], "Promises") in sections:
+        if any(Section(PAGES["benchmarks"], heading) in sections for heading in ("Promises", "Pipelines")):
             readme, text = README.read_text("utf-8"), PAGES["benchmarks"].read_text("utf-8")
             README.write_text(promises.updated_readme(with_current_rates(readme, text), text), "utf-8")
     for problem in problems:

@@ -16,6 +16,7 @@ way below them, and exist because they are much cheaper.
     request                            execution                                         where
     =================================  ================================================  ==========================
     GETs on an idle connection         one read, without the parser (a shortcut)         dispatcher.try_fast_gets
+    several requests of mixed kinds    one transaction, which is committed in steps      merging.py
     GETs at the head of the queue      one read, without a plan for each (a shortcut)    dispatcher._try_gets
     a write on an idle connection      one command, without a batch (a shortcut)         dispatcher._try_single_write
     any command after MULTI            queued until EXEC                                 session.py
@@ -36,7 +37,7 @@ The other modules are:
     commands/, native/                   the commands of Redis, and VaultDB's own
     datatypes/                           how lists, sets, sorted sets and streams use the trees of vaultdb/btree
     lua/, pubsub/                        the script process; messages and keyspace notifications
-    merging.py, blocking.py              pipelined commands that share a transaction; commands that wait
+    merging.py, blocking.py              pipelined requests that share a transaction; commands that wait
     databases.py, prefixing.py           the databases of SELECT, and the commands of those that have a key prefix
     elements.py                          reads collections for the HTTP API
     unsupported.py                       explains and counts unsupported commands, and refusals at a limit
