@@ -15,7 +15,7 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST, Versions
 from vaultdb.wire.codec import unpack
 
-NEWER = Versions(peers=7, log=3, database=3, commands=11)
+NEWER = Versions(peers=7, log=3, database=3, commands=12)
 
 
 class Program(NamedTuple):

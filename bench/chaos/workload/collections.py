@@ -14,8 +14,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
 from typing import Any
 
-import hiredis
-
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import ATTEMPT_TIMEOUT_S
@@ -24,6 +22,7 @@ from bench.checkers import queues
 from bench.checkers.history import UNMODELLED_PREFIX
 from bench.checkers.queues import QueueContents, QueueHistory, QueueOp
 from bench.checkers.violations import ConsistencyViolation
+from bench.load.dialects import redis_command
 from vaultdb.errors import Unavailable, Unknown, VaultError
 from vaultdb.kv.encoding.parts import ELEMENTS, Part
 from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
@@ -71,7 +70,7 @@ class RedisTransport(NativeOpTransport):
 
         async def attempt(node: MachineAddress, _: str | None) -> list[Any]:
             with contextlib.closing(await NativeSocket.open(node)) as connection:
-                connection.writer.write(b"".join(hiredis.pack_command(tuple(words)) for words in requests))
+                connection.writer.write(b"".join(redis_command(*map(str, words)) for words in requests))
                 try:
                     async with asyncio.timeout(max(self.timeout_s, 2 * ATTEMPT_TIMEOUT_S)):
                         return [await connection.next() for _ in requests]

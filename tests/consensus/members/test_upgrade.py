@@ -17,7 +17,7 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST
 from vaultdb.wire.codec import pack, unpack
 
-LACKING = "peers 7, log 3, database 3, commands 11"
+LACKING = "peers 7, log 3, database 3, commands 12"
 
 
 @pytest.fixture(autouse=True)
@@ -191,7 +191,7 @@ def test_an_older_release_does_not_start_on_an_upgraded_log(cluster: Cluster) ->
     upgrade(cluster)
     cluster.members[1].kill()
     node(cluster, 1).program = SAME
-    with pytest.raises(WrongRelease, match=r"peers format 7, .*, commands format 11\); install the release"):
+    with pytest.raises(WrongRelease, match=r"peers format 7, .*, commands format 12\); install the release"):
         cluster.members[1].start()
 
 

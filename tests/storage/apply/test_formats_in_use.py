@@ -82,7 +82,7 @@ def test_the_database_refuses_older_programs_from_then_on(tmp_path: Path, monkey
             assert engine.in_use() == NEWER
             engine.close()
     for path in (tmp_path / "db", tmp_path / "copy"):
-        with pytest.raises(WrongRelease, match="peers format 7, log format 3, database format 3, commands format 11"):
+        with pytest.raises(WrongRelease, match="peers format 7, log format 3, database format 3, commands format 12"):
             open_engine(path)
 
 

@@ -28,8 +28,16 @@ from vaultdb import limits
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node, UnrestrictedNode
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.pipeline import failure_reply
-from vaultdb.api.resp.replies import NULL_ARRAY, Blocked, CommandError, NoGroup, Reply, StreamsReply, TryAgain
+from vaultdb.api.resp.replies import (
+    NULL_ARRAY,
+    Blocked,
+    CommandError,
+    NoGroup,
+    Reply,
+    StreamsReply,
+    TryAgain,
+    error_reply,
+)
 from vaultdb.api.resp.txn.buffer import CommandCall, TxnBuffer
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator, TxnSession, charge
 from vaultdb.api.resp.txn.tickets import Ticket
@@ -73,12 +81,6 @@ class Waiter:
     def __init__(
         self, session: TxnSession, command: BlockingCommand, call: CommandCall, has_hung_up: Callable[[], bool]
     ) -> None:
-        self.node: Node | None = None
-        """The node through which it tries, while it is asleep. Another waiter may then execute it."""
-        self.shared: asyncio.Future[Reply] | None = None
-        """The result of a try that another waiter has begun for it."""
-        self.further_readers: int | None = 0
-        """After a stream has been read, the number of waiters of the same audience that would find an entry too."""
         self._has_hung_up = has_hung_up
         self.session = session
         self.call = call._replace(execute=self._execute, is_withdrawn=self._is_withdrawn)
@@ -93,6 +95,12 @@ class Waiter:
         self.ticket: Ticket | None = None
         """The ticket with which the waiter is registered, if it is."""
         self.must_register = False
+        self.node: Node | None = None
+        """The node through which it tries, while it is asleep. Another waiter may then execute it."""
+        self.further_readers: int | None = 0
+        """After a stream has been read, the number of waiters of the same audience that would find an entry too."""
+        self._shared: asyncio.Future[Reply] | None = None
+        """The result of a try that another waiter has begun for it."""
         self._command = command
         self._principal = None if session.login is None else session.login.principal
         self._wakeup = asyncio.Event()
@@ -116,9 +124,9 @@ class Waiter:
 
     def share_try(self) -> asyncio.Future[Reply]:
         """Let another waiter execute this one, which must be asleep, and return the future for the reply."""
-        self.node, self.shared = None, asyncio.get_running_loop().create_future()
+        self.node, self._shared = None, asyncio.get_running_loop().create_future()
         self._wakeup.set()
-        return self.shared
+        return self._shared
 
     def wake_later(self) -> None:
         if not self.is_due:
@@ -146,7 +154,7 @@ class Waiter:
         self._wakeup.clear()
         if timer is not None:
             timer.cancel()
-        shared, self.node, self.shared = self.shared, None, None
+        shared, self.node, self._shared = self._shared, None, None
         return self.blocked if shared is None else await shared
 
     async def check_token(self) -> None:
@@ -254,15 +262,10 @@ class BlockedClients:
         """Execute a waiter and those that can share its turn. Return its reply, or None if it must try alone."""
         if (ticket := waiter.usable_ticket) is None or not ticket.followers:
             return None
-        by_number = {one.ticket.number: one for one in self._rivals(waiter) if one.ticket is not None}
-        next_in_line, ticket.followers = (
-            [by_number[number] for number in takewhile(by_number.get, ticket.followers)],
-            [],
-        )
-        session = waiter.session
-        followers = [
-            *takewhile(lambda one: one.node is node and one.session.protocol == session.protocol, next_in_line)
-        ]
+        session, numbers, ticket.followers = waiter.session, ticket.followers, []
+        asleep = [one for one in self._rivals(waiter) if one.node is node and one.session.protocol == session.protocol]
+        by_number = {one.ticket.number: one for one in asleep if one.ticket is not None}
+        followers = [by_number[number] for number in takewhile(by_number.get, numbers)]
         if not followers:
             return None
         futures, calls = [one.share_try() for one in followers], [one.call for one in (waiter, *followers)]
@@ -271,8 +274,9 @@ class BlockedClients:
             replies = await self._transactions.execute_with_ticket(node, session, calls, ticket)
         except (Rejected, CommandError):  # Nothing was done, and the cause may lie in a follower.
             pass
-        except Exception as error:  # noqa: BLE001  it is passed to the clients
-            replies = [failure_reply(None, error)] * len(calls)
+        except Exception as error:
+            replies = [error_reply(error)] * len(calls)
+            raise
         finally:
             for follower, future, reply in zip(followers, futures, replies[1:], strict=True):
                 follower.session.revision = max(follower.session.revision, session.revision)
