@@ -21,6 +21,7 @@ from tests.patient import PatientCluster
 from tests.processes import wait_until
 from vaultdb import limits
 from vaultdb.api.model.watches import ChangesReply
+from vaultdb.api.resp.blocking import Waiter
 from vaultdb.errors import Unavailable, Unknown
 
 POP = "BLPOP q 0"
@@ -137,6 +138,16 @@ async def test_a_change_wakes_only_the_waiters_that_can_use_it(command: str, wri
         assert await client.replies() != [None]
     await clients[-1].settle()
     assert (woken, [client.session.is_blocked for client in clients[served:]]) == ([], [True] * (20 - served))
+
+
+@in_loop
+async def test_the_readers_of_a_stream_do_not_wake_each_other_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, woken, wake = World(), [], Waiter.wake
+    clients = [await world.block("XREAD BLOCK 0 STREAMS q other $ $") for _ in range(30)]
+    monkeypatch.setattr(Waiter, "wake", lambda waiter: (woken.append(waiter), wake(waiter)))
+    await world.ask("XADD q * f v")
+    assert all([await client.replies() != [None] for client in clients])
+    assert len(woken) <= 2 * len(clients)
 
 
 @in_loop

@@ -333,6 +333,56 @@ def test_a_token_is_charged_for_each_request_of_a_mixed_pipeline(
     run(scenario, ServedNode())
 
 
+def test_a_script_does_not_exempt_its_neighbours_from_a_limit(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
+
+    async def scenario(client: Client) -> None:
+        await client.node.create("desk")
+        await client.node.limit("desk", writes=20)
+        await client.ask("AUTH", client.node.secrets["desk"])
+        await client.ask_all([("EVAL", "return 1", 0), *[("HINCRBY", "h", "n", 1)] * 20])
+        assert "is limited to" in await client.ask("SET", "last", 1)
+
+    run(scenario, ServedNode())
+
+
+def test_a_limit_on_reads_refuses_only_the_reads_of_a_pipeline(run: Run) -> None:
+    async def scenario(client: Client) -> None:
+        await client.node.create("desk")
+        await client.node.limit("desk", reads=0)
+        await client.ask("AUTH", client.node.secrets["desk"])
+        *written, refused, last = await client.ask_all(pipeline("SET a 1 ; HSET h f 1 ; GET a ; SADD s 1", 1))
+        assert (written, "is limited to" in refused, last) == ([b"OK", 1], True, 1)
+
+    run(scenario, ServedNode())
+
+
+def test_the_requests_of_a_killed_client_are_not_tried_again() -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        await client.ask(("SET", "text", "x"))
+        client.node.before_write = client.protocol.abort
+        await client.ask(*pipeline("INCR a ; INCR text ; HSET h f 1 ; INCR a", 1))
+        assert await PatientClient(client.node).ask(("MGET", "a", "h")) == [[b"1", None]]
+
+    asyncio.run(scenario())
+
+
+def test_only_the_writes_of_a_pipeline_have_an_unknown_outcome() -> None:
+    async def scenario() -> None:
+        client = PatientClient()
+        client.node.error_after_write = Unknown("lost")
+        replies = await client.ask(*pipeline("HSET h f 1 ; GET a ; MULTI ; INCR a ; EXEC", 1))
+        assert [str(reply).split()[0] for reply in replies[:2] + replies[4:]] == [
+            "-UNKNOWN",
+            "-CLUSTERDOWN",
+            "-UNKNOWN",
+        ]
+        assert client.node.backends.revision == 1
+
+    asyncio.run(scenario())
+
+
 def test_the_steps_after_a_forbidden_one_are_executed_once(run: Run) -> None:
     async def scenario(client: Client) -> None:
         await client.node.create("desk", read=[""], write=["own"])

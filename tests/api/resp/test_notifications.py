@@ -65,6 +65,8 @@ STEPS = [
     ("""EVAL "redis.call('SETEX', 'e', 99, 1) redis.call('SADD', 'z', 1)" 0""", "e:set e:expire z:sadd"),
     ("SET p 1; SADD q 1; DEL q; APPEND p 1; DEL p", "p:set q:sadd q:del p:append p:set p:del"),
     ("SADD q 1; SET p 1; EXPIRE p 99; INCR r", "q:sadd p:set p:expire r:set r:incrby"),
+    ("SET v 1 EX 99; SADD w 1; INCR v; DEL v", "v:set v:expire w:sadd v:set v:incrby v:del"),
+    ("MULTI; SET v 2; DEL v; EXEC; SET u 1", "v:set v:del u:set"),
     ("VAULT.IDEMPOTENT once SADD z 2; VAULT.IDEMPOTENT once SADD z 2", "z:sadd"),
 ]  # fmt: skip
 

@@ -264,11 +264,17 @@ def test_no_job_of_a_shared_commit_is_lost_or_taken_twice(fault: str) -> None:
 
 
 @pytest.mark.usefixtures("only_turns_wake")
-def test_a_merged_script_does_not_take_the_job_of_a_waiter(run: Run) -> None:
+@pytest.mark.parametrize(
+    ("push", "pop"),
+    [
+        (("RPUSH", "q", "job"), ("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "q")),
+        (("EVAL", "return redis.call('RPUSH', 'q', 'job')", 0), ("LPOP", "q")),
+    ],
+)
+def test_a_merged_script_costs_no_waiter_its_job(run: Run, push: Any, pop: Any) -> None:
     async def scenario(client: Client) -> None:
         (worker,) = await waiting_in_order([client.connections], ("BLPOP", "q", 0))
-        pop = ("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "q")
-        assert await client.ask_all([("INCR", "n"), ("INCR", "n"), ("RPUSH", "q", "job"), pop]) == [1, 2, 1, None]
+        assert await client.ask_all([("INCR", "n"), ("INCR", "n"), push, pop]) == [1, 2, 1, None]
         assert await worker.replies() == [[b"q", b"job"]]
 
     run(scenario)

@@ -100,15 +100,15 @@ class AuthorizedNode(AwaitableKeys):
         self._is_authorized = partial(tokens.revalidate, principal)
         self.hash_bytes_max = node.hash_bytes_max
         self.reveals_leases = b"" in principal.rights.write
-        self.limits_reads = False
+        self.limits_reads = self.has_rates = False
         self._tokens = tokens
         self._limiter: RateLimiter | None = None
         self._page_keys_max: int | None = None
 
     def set_limits(self, limits: Limits, clock_ns: Callable[[], int] | None = None) -> None:
         """Enforce these rates from now on, starting with a full allowance."""
-        has_rates = limits._replace(connections=None) != NO_LIMITS
-        self._limiter = RateLimiter(self._principal.name, limits, clock_ns) if has_rates else None
+        self.has_rates = limits._replace(connections=None) != NO_LIMITS
+        self._limiter = RateLimiter(self._principal.name, limits, clock_ns) if self.has_rates else None
         self._page_keys_max = limits.reads
         self.limits_reads = limits.reads is not None
 

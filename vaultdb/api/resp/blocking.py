@@ -99,6 +99,8 @@ class Waiter:
         """The node through which it tries, while it is asleep. Another waiter may then execute it."""
         self.further_readers: int | None = 0
         """After a stream has been read, the number of waiters of the same audience that would find an entry too."""
+        self.is_probe = False
+        """Whether it was woken on behalf of the readers of a stream that have the same audience."""
         self._shared: asyncio.Future[Reply] | None = None
         """The result of a try that another waiter has begun for it."""
         self._command = command
@@ -127,6 +129,10 @@ class Waiter:
         self.node, self._shared = None, asyncio.get_running_loop().create_future()
         self._wakeup.set()
         return self._shared
+
+    def wake_as_probe(self) -> None:
+        self.is_probe = True
+        self.wake()
 
     def wake_later(self) -> None:
         if not self.is_due:
@@ -250,7 +256,9 @@ class BlockedClients:
             # Unless the waiter has taken from its only key or found nothing, the change is still to be dealt with.
             if type(reply) is Blocked:
                 waiter.is_due |= was_due and waiter.final_reply is not None
-            elif type(reply) not in (list, bytes, StreamsReply) or (waiter.blocked and len(waiter.blocked.keys) > 1):
+            elif type(reply) is not StreamsReply and (
+                type(reply) not in (list, bytes) or (waiter.blocked and len(waiter.blocked.keys) > 1)
+            ):
                 waiter.is_due |= was_due
 
     def _rivals(self, waiter: Waiter) -> list[Waiter]:
@@ -335,10 +343,12 @@ class BlockedClients:
             if not any(self._waiters[key].values()):
                 del self._waiters[key]
             elif waiter.kind == _STREAM:
-                count = waiter.further_readers if waiter.further_readers != 0 else int(waiter.is_due)
                 audience = (one for one in self._waiters[key][_STREAM] if one.audience == waiter.audience)
-                for other in islice(audience, count):
-                    other.wake()
+                if waiter.is_probe and waiter.further_readers != 0:
+                    for other in islice(audience, waiter.further_readers):
+                        other.wake()
+                elif waiter.is_due and (probe := next(audience, None)) is not None:
+                    probe.wake_as_probe()
             elif waiter.is_due:
                 self._wake(key, waiter.kind, 1 if waiter.blocked is None else waiter.blocked.elements)
 
@@ -390,6 +400,6 @@ class BlockedClients:
     def _on_change(self, key: bytes, value: bytes | None) -> None:
         """Wake at most one waiter per element. Any change may concern the readers of a stream, even its deletion."""
         for waiter in {one.audience: one for one in reversed(self._waiters[key].get(_STREAM, {}))}.values():
-            waiter.wake()
+            waiter.wake_as_probe()
         if (summary := parse_summary(value)) is not None and summary.kind != _STREAM:
             self._wake(key, summary.kind, summary.length)

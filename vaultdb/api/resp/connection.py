@@ -274,7 +274,7 @@ class RedisConnection(asyncio.Protocol):
     def disconnect(self) -> None:
         """Drop the waiting requests, and close the connection once the commands in flight have been answered."""
         self._fast_get_level = None
-        self._is_ending = True
+        self._is_ending = self.dispatcher.session.has_quit = True
         self._unparsed.clear()
         self.dispatcher.waiting.clear()
         self.dispatcher.stop_blocking()

@@ -343,6 +343,10 @@ class CommandDispatcher:
         callback = partial(self._on_merged_done, merged)
         try:
             self.session.server.transactions.begin_merged(node, self.session, merged.calls, callback)
+        except Busy:  # The token's limit may concern only some of the requests.
+            self._unmerged = min(len(merged.requests), _UNMERGED_OPERATIONS)
+            merged.give_back(0)
+            self._resume()
         except Exception as error:  # noqa: BLE001  it is passed to the client
             callback(error)
 
@@ -361,7 +365,7 @@ class CommandDispatcher:
             return
         else:
             assert isinstance(outcome, Exception), "internal error: merged requests have no outcome"
-            replies = merged.fail(failure_reply(None, outcome))
+            replies = merged.fail(outcome)
         for request in merged.requests:
             self._load.write_requests += request.writes
             for words in request.sent if self._monitors else ():
@@ -497,7 +501,9 @@ class CommandDispatcher:
     def _resume(self) -> None:
         """Continue with the waiting requests after an asynchronous operation has finished."""
         self.is_in_flight = False
-        if self.waiting:
+        if self.session.has_quit:
+            self.waiting.clear()  # Merged requests may have been given back.
+        elif self.waiting:
             self.dispatch()
         self._on_progress()
 

@@ -17,7 +17,7 @@ from vaultdb.api.resp.command import NATIVE_GROUP, KeyCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, lookup_command
 from vaultdb.api.resp.commands.expiry import plan_renewal
 from vaultdb.api.resp.parser import RespRequest
-from vaultdb.api.resp.pipeline import KEYS_MAX
+from vaultdb.api.resp.pipeline import KEYS_MAX, failure_reply, read_failure_reply
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import OK, QUEUED, CommandError, Reply, error_reply
 from vaultdb.api.resp.session import RedisSession
@@ -84,7 +84,9 @@ class MergedRequests:
         self.calls: list[CommandCall] = []
         self.scripts = 0
         self._session, self._node, self._waiting = session, node, waiting
-        self._rights = None if session.login is None or not session.login.principal else session.login.principal.rights
+        principal = None if session.login is None else session.login.principal
+        self._rights = None if principal is None else principal.rights
+        self._has_rates = principal is not None and principal.node.has_rates
         self._has_steps = node.commands_in_use >= COMMANDS_WITH_STEPS
         self._keys: set[bytes] = set()
         """The keys that the transaction must read in any case."""
@@ -95,6 +97,9 @@ class MergedRequests:
         Reads are taken if they lie between writes, or concern the same keys. A read at the head merges only with reads.
         """
         waiting, requests, size_bytes, useful = self._waiting, self.requests, 0, 0
+        if (server := self._session.server).notifier.is_due:
+            server.notifier.refresh()
+        await server.broker.wait_for_subscriptions()
         only_reads = bool(waiting) and waiting[0][0].upper() not in _WRITES
         while waiting and len(requests) < count_max and self.scripts < _SCRIPTS_MAX:
             sent = [*islice(waiting, _block_length(waiting))] if waiting[0][0].upper() == _MULTI else [waiting[0]]
@@ -142,16 +147,19 @@ class MergedRequests:
                 replies.append(results[start] if calls else reply)
         return replies
 
-    def fail(self, error: Reply) -> list[Reply]:
+    def fail(self, error: Exception) -> list[Reply]:
         """Return the replies to send if the transaction has failed as a whole."""
-        return [
-            reply
-            for sent, calls, _, known in self.requests
-            for reply in ([OK, *[QUEUED] * len(calls), error] if len(sent) > 1 else [error if calls else known])
-        ]
+        replies: list[Reply] = []
+        of_write, of_read = failure_reply(None, error), read_failure_reply(None, error)
+        for sent, calls, writes, known in self.requests:
+            reply = of_write if writes else of_read if calls else known
+            replies += [OK, *[QUEUED] * len(calls), reply] if len(sent) > 1 else [reply]
+        return replies
 
     def _may_join(self, request: Request, only_reads: bool, is_covered: bool, key_count: int) -> bool:
         is_simple = len(request.sent) == 1 and len(request.calls) == 1 and not request.calls[0].is_script
+        if self._has_rates and any(call.is_script for call in request.calls):  # Its cost shows only in its own commit.
+            return False
         if only_reads:
             return is_simple and not request.writes and len(self._keys) + key_count <= KEYS_MAX
         if self._has_steps or not is_simple:
@@ -171,13 +179,13 @@ class MergedRequests:
             if name in _STATELESS and isinstance(command := lookup_command(sent[0]), SessionCommand):
                 return Request(sent, [], reply=command.handler(session, sent[0][1:]))
             inner = sent[1:-1] if name == _MULTI else sent
-            calls = [self._call(words, ends_request=words is inner[-1]) for words in inner]
+            calls = [self._call(words, name == _MULTI, ends_request=words is inner[-1]) for words in inner]
         except Exception as error:  # noqa: BLE001  the dispatcher tries again and reports the error
             is_answered = type(error) is CommandError and name in _MERGEABLE
             return Request(sent, [], reply=error_reply(error)) if is_answered else None
         return Request(sent, calls, any(call.writes for call in calls)) if calls else None
 
-    def _call(self, words: RespRequest, *, ends_request: bool) -> CommandCall:
+    def _call(self, words: RespRequest, is_in_block: bool, *, ends_request: bool) -> CommandCall:
         """Raises KeyError for a command that cannot be merged, and the errors of one that is invalid or forbidden."""
         group = _MERGEABLE[words[0].upper()].group
         call = lookup_command(words, self._session.key_database).bind(self._session, words[1:])
@@ -186,7 +194,9 @@ class MergedRequests:
                 self._rights.check_write(key)
         plan = None if call.is_for_collections else call.plan()
         is_recorded = call.writes and (plan is not None or group in ("string", "pubsub"))
-        if plan is None and group == "generic" and not self._session.notifies:
+        if self._session.notifies:  # Only the buffer knows the events of a renewal, or of several writes to one key.
+            plan = None if is_in_block and call.writes else plan
+        elif plan is None and group == "generic":
             plan = plan_renewal(call.keys[0], call.request)
         direct_plan = plan if plan is not None and self._is_direct(plan) else None
         return call._replace(direct_plan=direct_plan, is_recorded=is_recorded, ends_request=ends_request)

@@ -214,8 +214,7 @@ def outcome_reply(
     the session's revision.
     """
     if isinstance(outcome, Exception):
-        is_lost = isinstance(outcome, Unknown) and isinstance(plan, ReadPlan)
-        return failure_reply(command, Unavailable(f"the value was not read: {outcome}") if is_lost else outcome)
+        return (read_failure_reply if isinstance(plan, ReadPlan) else failure_reply)(command, outcome)
     if isinstance(outcome, WriteResult):
         session.revision = max(session.revision, outcome.revision)
         if isinstance(plan, ReadPlan):
@@ -226,6 +225,12 @@ def outcome_reply(
         return plan.make_reply(outcome)  # type: ignore[arg-type]
     except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
         return failure_reply(command, error)
+
+
+def read_failure_reply(command: RedisCommand | None, error: Exception) -> Reply:
+    """Like `failure_reply`, for a read that has gone through the log. Its outcome cannot be unknown."""
+    is_lost = isinstance(error, Unknown)
+    return failure_reply(command, Unavailable(f"the value was not read: {error}") if is_lost else error)
 
 
 def failure_reply(command: RedisCommand | None, error: Exception) -> Reply:

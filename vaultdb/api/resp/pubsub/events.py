@@ -69,7 +69,7 @@ class NotifyingBuffer(TxnBuffer):
     ) -> None:
         """`scopes` are the key prefixes that the client may write. The other arguments are those of TxnBuffer."""
         super().__init__(found, wall_ms, log_ms, commands_version, loader)
-        self._scopes = [scope for scope in scopes if len(scope) <= _SCOPE_BYTES_MAX]
+        self._scopes = scopes
         self._events: list[Event] = []
         self._stored: dict[bytes, tuple[()] | None] = {}
         """For each key that an earlier step has changed, () if that has left a string in it."""
@@ -181,13 +181,7 @@ class NotifyingBuffer(TxnBuffer):
         return StepChanges(records, super().end_step().changes)
 
     def _records(self) -> list[commands.Op]:
-        events = self._events + self._plain_events()
-        by_scope: dict[bytes, list[bytes]] = {}
-        for key in dict.fromkeys([*self._step, *[key for key, _ in events]]):
-            scope = next(filter(key.startswith, self._scopes), None)
-            if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
-                by_scope.setdefault(scope, []).append(key)
-        return [commands.op_put(*record_message(scope, keys, events)) for scope, keys in by_scope.items()]
+        return record_operations(self._scopes, self._step, self._events + self._plain_events())
 
 
 def buffer_class(scopes: Sequence[bytes]) -> Callable[..., TxnBuffer]:
@@ -208,11 +202,20 @@ def plan_events(command: commands.Command | commands.Op) -> list[Event]:
             return [(key, "expire") for key in flat[::2]]
         case [commands.PUT, bytes() as key, _, ttl_ms, _] | [commands.STORE, key, _, _, ttl_ms, _, _] if ttl_ms:
             return [(key, "expire")]
-        case [commands.EXPIRE, key, _]:
-            return [(key, "expire")]
         case [commands.TXN, _, operations, _]:
             return [event for operation in operations for event in plan_events(operation)]
     return []
+
+
+def record_operations(scopes: Sequence[bytes], keys: Iterable[bytes], events: list[Event]) -> list[commands.Op]:
+    """Return the operations that publish `events`, in place of the plain events of `keys`. Raises TooLarge."""
+    usable = [scope for scope in scopes if len(scope) <= _SCOPE_BYTES_MAX]
+    by_scope: dict[bytes, list[bytes]] = {}
+    for key in dict.fromkeys([*keys, *[key for key, _ in events]]):
+        scope = next(filter(key.startswith, usable), None)
+        if scope is not None and not key.startswith(limits.MESSAGE_PREFIX):
+            by_scope.setdefault(scope, []).append(key)
+    return [commands.op_put(*record_message(scope, covered, events)) for scope, covered in by_scope.items()]
 
 
 def record_message(scope: bytes, keys: Sequence[bytes], events: Iterable[Event]) -> tuple[bytes, bytes]:

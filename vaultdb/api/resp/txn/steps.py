@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from vaultdb.api.model.results import WriteResult
 from vaultdb.api.resp.plans import CommandPlan
+from vaultdb.api.resp.pubsub.events import plan_events, record_operations
 from vaultdb.api.resp.replies import Reply, reply_or_error
 from vaultdb.api.resp.txn.buffer import CommandCall, StepChanges
 from vaultdb.api.resp.txn.jobs import JobDone
@@ -51,8 +52,9 @@ class _Direct(NamedTuple):
 class Steps:
     """The steps of one execution of a transaction."""
 
-    def __init__(self, calls: Sequence[CommandCall], read_keys: Set[bytes], notifies: bool) -> None:
-        """With `notifies`, each request is a step, so that its events and messages keep their order."""
+    def __init__(self, calls: Sequence[CommandCall], read_keys: Set[bytes], scopes: Sequence[bytes]) -> None:
+        """With `scopes` for notifications, each request is a step, so that its events and messages keep their order."""
+        self._scopes = scopes
         self.buffered: list[int] = []
         """The positions of the calls that run on the buffer."""
         self.ends: list[int] = []
@@ -64,7 +66,7 @@ class Steps:
         self._direct: list[_Direct] = []
         self._offsets: list[int | None] = []
         """For each step, the position of the direct operations in its command, or None if it has no command."""
-        starts = _step_starts(calls, notifies)
+        starts = _step_starts(calls, bool(scopes))
         for start, end in zip(starts, [*starts[1:], len(calls)], strict=True):
             step: list[_Direct | None] = []
             for position in range(start, end):
@@ -106,7 +108,10 @@ class Steps:
         buffered, records, changes = iter(done.steps), list[commands.Op](), list[commands.Op]()
         for step in self._steps:
             own = next(buffered) if None in step else StepChanges([], [])
-            ops = [op for one in step if one is not None for op in one.ops] + own.changes
+            direct = [op for one in step if one is not None for op in one.ops]
+            if self._scopes and (events := [event for op in direct for event in plan_events(op)]):
+                own.records.extend(record_operations(self._scopes, (), [(key, "set") for key, _ in events] + events))
+            ops = direct + own.changes
             self._offsets.append(len(own.records) if ops or own.records else None)
             if ops or own.records:
                 checks = [commands.compare_after(len(self.commands))] if self.commands or not compares else compares
@@ -118,12 +123,11 @@ class Steps:
             self.commands[0] = whole
         return done._replace(command=whole, records=len(records))
 
-    def results(self, replies: list[Reply], outcomes: Sequence[Any]) -> tuple[list[Reply], list[commands.Op], Any]:
-        """Return the replies up to the first step that has failed, the direct operations that have changed a key, and
-        the result of the last command that has succeeded. `replies` are those of the buffer.
+    def results(self, replies: list[Reply], outcomes: Sequence[Any]) -> tuple[list[Reply], int]:
+        """Return the replies up to the first step that has failed, and the revision of the last one that has succeeded.
+        `replies` are those of the buffer.
         """
         found: list[Reply] = []
-        executed: list[commands.Op] = []
         own, rest, result = iter(replies), iter(outcomes), outcomes[0]
         for step, offset in zip(self._steps, self._offsets, strict=True):
             if offset is not None:
@@ -135,23 +139,25 @@ class Steps:
                 if one is None:
                     found.append(next(own))
                 else:
-                    part = [*islice(values, len(one.ops))]
-                    found.append(reply_or_error(one.plan.reply_from_results, part))
-                    executed += one.ops if one.ops[0][KIND_FIELD] != commands.EXPIRE or part[0] else ()
-        return found, executed, result
+                    found.append(reply_or_error(one.plan.reply_from_results, [*islice(values, len(one.ops))]))
+        return found, result.revision
 
 
 def _step_starts(calls: Sequence[CommandCall], notifies: bool) -> list[int]:
-    """Return the position of the first call of each step. A script begins one, because it may write any key."""
-    starts, request_start = [0], 0
+    """Return the position of the first call of each step. A script has its own, because it may use any key."""
+    starts, request_start, has_script = [0], 0, False
     recorded: set[bytes] = set()
     recorded_by_request: list[bytes] = []
     for position, call in enumerate(calls):
         overwrites = call.writes and call.direct_plan is None and not recorded.isdisjoint(call.keys)
-        needs_step = notifies or call.is_script or overwrites or (call.is_recorded and call.keys and recorded)
+        needs_step = (
+            notifies or has_script or call.is_script or overwrites or (call.is_recorded and call.keys and recorded)
+        )
         if needs_step and request_start > starts[-1]:
             starts.append(request_start)
             recorded.clear()
+            has_script = False
+        has_script |= call.is_script
         if call.is_recorded:
             recorded_by_request += call.keys
         if call.ends_request:
