@@ -13,6 +13,7 @@
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
     _failover.py                   sends such requests to one node after another
+    _unclosed.py                   reuses and closes the sessions of clients that are not closed
 
 A call passes through three private packages: `_batching` combines it with concurrent calls, `_core` chooses a node and
 retries, and `_transport` sends the bytes.

@@ -18,8 +18,8 @@ from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.steps import Steps
 from vaultdb.client._core.transactions import scopes
-from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.client._unclosed import SessionOwner
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, nodes_or_default
 from vaultdb.client.locks import L, OnLost
@@ -95,7 +95,8 @@ class BaseClient(Generic[V]):
     def __setstate__(self, state: tuple[Any, Any]) -> None:
         self._connection_args, options = state
         addresses, trust, login, joint_puts = self._connection_args
-        executor = RequestExecutor(addresses, login=login, age_ns=in_memory.clock_of(addresses[0][0]))
+        self._session_owner = SessionOwner(addresses, trust, login)
+        executor = self._session_owner.executor
         self._calls: ClientCalls[V] = ClientCalls(executor, *options)
         self._transport = self._Pool(trust, login)
         self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)

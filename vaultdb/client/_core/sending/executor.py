@@ -100,18 +100,18 @@ leader, and needs a read lease or the leader's confirmation for linearizable rea
 immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
-_CLOSE_TIMEOUT_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 _TIMEOUT_S_MIN = 0.001
 
 
 class _ProcessState:
     """The executor's state that a forked child must not share with its parent."""
 
-    def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int]) -> None:
+    def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int], sessions: SessionPool | None = None) -> None:
         self.process = forks.process()
         self.order = WriteOrder(now_ns)
         self.read_router = read_router
-        self.sessions = SessionPool(uuid.uuid4().hex)
+        self.sessions = sessions or SessionPool(uuid.uuid4().hex)
         self.lock = threading.RLock()  # reentrant, because a signal handler may make a call
 
 
@@ -128,9 +128,10 @@ class RequestExecutor:
         generator: random.Random | None = None,
         now_ns: Callable[[], int] = clock.boot_ns,
         age_ns: Callable[[], int] | None = None,
+        sessions: SessionPool | None = None,
     ) -> None:
         """`age_ns` is the clock that measures how stale a mirror (a local copy of a key range) is. The default is
-        `now_ns`.
+        `now_ns`. `sessions` are those that another executor of this process has opened.
         """
         self.generator = generator or random.Random()
         self.nodes = NodeSelector(addresses, self.generator)
@@ -147,7 +148,7 @@ class RequestExecutor:
         self._get_timeout, self._write_timeout = AdaptiveTimeout(), AdaptiveTimeout()
         self._calls = 0
         self._next_discovery_ns = 0
-        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
+        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns, sessions)
         self.write_order: Callable[[], WriteOrder] = lambda: self._process_state().order
         """Returns the WriteOrder that keeps the caller's writes to each key in sequence. AsyncClient replaces this
         function, so that each event loop has its own WriteOrder.
@@ -254,9 +255,14 @@ class RequestExecutor:
 
         return BatchSender(request, write_id, send, self.txn_support).run()
 
-    def close_sessions(self) -> Steps[None]:
+    def open_sessions(self) -> SessionPool | None:
+        """Return the sessions that this process has opened, or None if there are none. This takes no lock."""
+        state = self._state
+        return state.sessions if state.process == forks.process() and not state.sessions.is_empty else None
+
+    def close_sessions(self, timeout_s: float = CLOSE_TIMEOUT_S) -> Steps[None]:
         """Close the idle sessions. Later writes open new ones. This gives up quickly, because sessions also expire."""
-        budget = RetryBudget(self, _CLOSE_TIMEOUT_S)
+        budget = RetryBudget(self, timeout_s)
         for session in self._process_state().sessions.take_idle():
             for _ in self.nodes.all:
                 if (now_ns := self.now_ns()) >= budget.deadline_ns:

@@ -76,6 +76,10 @@ class SessionPool:
         whose `WriteId.lowest` is at least that number.
         """
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._sessions
+
     def claim(self, claim: Claim) -> WriteId | str:
         """Reserve the claim's sequence numbers, and return the WriteId.
 
