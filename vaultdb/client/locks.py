@@ -3,7 +3,9 @@
 A lock is a key that is bound to a lease, and is only created if it does not exist. Its revision is the fencing token.
 examples/locks.py uses the same key, so its locks and these exclude each other.
 
-A waiting client reads the key and watches it from that revision, so it cannot miss a release.
+A waiting client reads the key and watches it from that revision, so it cannot miss a release. A release wakes all
+waiters. Those that have lost a race pause for a random time before they read the key again, so that most of them find
+it taken and write nothing.
 """
 
 from __future__ import annotations
@@ -49,6 +51,11 @@ OnLost = Callable[[], object]
 L = TypeVar("L", bound="Lease")
 
 _REWRITES_MAX = 10_000
+_PAUSE_GROWTH = 4
+"""Each lost race multiplies a waiter's longest pause by this factor, starting from the duration of its attempt."""
+_PAUSE_DECAY = 0.95
+"""Each pause shortens the later ones by this factor, so that newer waiters do not keep overtaking an old one."""
+_PAUSE_S_MAX = 1.0
 GRACE_S = 2.0
 """How long after `wait_s` the nodes may still answer, so that even `wait_s=0` survives a leader election."""
 
@@ -254,52 +261,65 @@ def acquire_lock(
     key = key_of(f"lock/{formatted(name)}")
     owner = text_of(f"the owner of the lock {name!r}", owner)
     wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
-    while True:
-        answer = yield from wait.calls().read(Get(key))
-        assert isinstance(answer.result, KeyState)
-        if answer.result.value is not None:
-            holder = answer.result.value.decode(errors="replace")
-            own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
-            if own is not None and own.is_held:
-                reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
-            if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
-                wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
-            if wait.left_s <= 0:
-                raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
-            yield from wait.until_free(answer.revision, reason)
-            continue
+    with contextlib.closing(wait):
+        while True:
+            answer = yield from wait.calls().read(Get(key))
+            assert isinstance(answer.result, KeyState)
+            if answer.result.value is not None:
+                holder = answer.result.value.decode(errors="replace")
+                own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
+                if own is not None and own.is_held:
+                    reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
+                if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
+                    wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
+                if wait.left_s <= 0:
+                    yield from lock._release(GRACE_S / 2)
+                    raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
+                yield from wait.until_free(answer.revision, reason)
+            elif (yield from _try_lock(lock, wait, owner)):
+                lock._user = current()
+                _own_locks[key, lock.token, owner] = lock
+                return
+
+
+def _try_lock(lock: Lock, wait: _LockWait, owner: str) -> Steps[bool]:
+    """Try to create the lock's key. The lease of a lost race is used again, unless it is due for renewal."""
+    key, now_ns = wait.key, lock._executor.now_ns
+    if not lock._needs_revoking or lock.left_s < 2 / 3 * lock.ttl_s:
         yield from lock._grant(wait.calls())
-        try:
-            attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
-        except LeaseNotFound as error:
-            reason = (
-                f"the lease for {key} expired before the lock was acquired, because ttl_s={lock.ttl_s} is too short"
-            )
-            if wait.left_s + GRACE_S <= 0:
-                raise Unavailable(reason) from error
-            wait.log(reason)
-            continue
-        except Undecided:  # Otherwise the lock might stay taken until its lease expires.
-            yield from lock._release(GRACE_S / 2)
-            raise
-        assert isinstance(attempt.result, TxnReply)
-        if attempt.result.succeeded:
-            lock.key, lock.token, lock._user = key, attempt.revision, current()
-            lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
-            _own_locks[key, lock.token, owner] = lock
-            return
-        yield from lock._release(wait.calls().timeout_s)
+    started_ns = now_ns()
+    try:
+        attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
+    except LeaseNotFound as error:
+        lock.end()
+        reason = f"the lease for {key} expired before the lock was acquired, because ttl_s={lock.ttl_s} is too short"
+        if wait.left_s + GRACE_S <= 0:
+            raise Unavailable(reason) from error
+        wait.log(reason)
+        return False
+    except Undecided:  # Otherwise the lock might stay taken until its lease expires.
+        yield from lock._release(GRACE_S / 2)
+        raise
+    assert isinstance(attempt.result, TxnReply)
+    if not attempt.result.succeeded:
+        wait.lost_race((now_ns() - started_ns) / NS_PER_S)
+        return False
+    lock.key, lock.token = key, attempt.revision
+    lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
+    return True
 
 
 class _LockWait:
-    """Keeps the requests that acquire a lock within `wait_s`, and logs the reason for a long wait."""
+    """Keeps the requests that acquire a lock within `wait_s`, watches its key, and logs why a wait is long."""
 
     def __init__(self, calls: ClientCalls[Any], key: str, wait_s: float) -> None:
         self._calls = calls
-        self._key = key
+        self.key = key
         self.limit_s = wait_s
         self._started_ns = calls.executor.now_ns()
-        self._is_logged = False
+        self._is_logged = self._has_waited = False
+        self._watcher: ResumingWatcher | None = None
+        self._pause_s_max = 0.0
 
     @property
     def _elapsed_s(self) -> float:
@@ -321,20 +341,36 @@ class _LockWait:
             limit = "without a time limit" if self.limit_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
             retry_log.warn("%s; waiting %s", reason, limit)
 
-    def until_free(self, revision: int, reason: str) -> Steps[None]:
-        """Wait until the key is deleted, time runs out, or the watch loses its node. The watch starts right after
-        `revision`, at which the key existed, so no release is missed.
+    def lost_race(self, attempt_s: float) -> None:
+        """Widen the range of the pauses. A race before the first wait does not count, because two processes that start
+        together have one, and the standby must take over at once.
         """
-        watch = WatchRequest(KeyRange.of_key(self._key), revision + 1)
-        watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
+        if self._has_waited:
+            self._pause_s_max = min(_PAUSE_GROWTH * max(self._pause_s_max, attempt_s), _PAUSE_S_MAX)
+
+    def until_free(self, revision: int, reason: str) -> Steps[None]:
+        """Wait until the key has been deleted and a random pause has passed, or until time runs out or the watch loses
+        its node. The watch covers everything after `revision`, at which the key existed, so no release is missed.
+        """
+        if self._watcher is None or self._watcher.stream is None:
+            watch = WatchRequest(KeyRange.of_key(self.key), revision + 1)
+            self._watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
+        watcher, self._has_waited = self._watcher, True
         try:
             while (left_s := self.left_s) > 0:
                 self.log(reason)
                 watcher.take_s = min(watcher.take_s, left_s)
                 events = yield from watcher.next()
-                if watcher.stream is None or any(value is None for event in events for _, value in event.changes):
+                if any(value is None for one in events if one.revision > revision for _, value in one.changes):
+                    break
+                if watcher.stream is None:
                     return
         except Compacted:
-            return
-        finally:
             watcher.close()
+        if (pause_s := min(self._calls.executor.generator.uniform(0, self._pause_s_max), self.left_s)) > 0:
+            self._pause_s_max *= _PAUSE_DECAY
+            yield SleepStep(pause_s)
+
+    def close(self) -> None:
+        if self._watcher is not None:
+            self._watcher.close()
