@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 from examples import vault
 from vaultdb import Client
 from vaultdb.client import TEXT
-from vaultdb.errors import Unavailable, Undecided
+from vaultdb.errors import Unavailable, Undecided, Untrusted, VaultError
 
 
 def arguments(description: str | None) -> argparse.ArgumentParser:
@@ -56,3 +56,15 @@ def _translated() -> Iterator[None]:
 
 
 _CLIENTS = WeakKeyDictionary[vault.Vault, Client[str]]()
+
+
+@contextmanager
+def until_outage(*others: type[VaultError]) -> Iterator[None]:
+    """End the block if the cluster is unavailable, or on one of the other errors, so that a loop can start it again."""
+    try:
+        yield
+    except Untrusted:  # Waiting does not repair a certificate.
+        raise
+    except VaultError as error:
+        if not isinstance(error, (Unavailable, *others)):
+            raise

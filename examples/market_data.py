@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from examples.common import arguments, client_of
+from examples.common import arguments, client_of, until_outage
 from vaultdb import Client
 from vaultdb.errors import Compacted
 
@@ -49,13 +49,13 @@ def boards(vault: Client[str]) -> Iterator[Board]:
     """
     client = client_of(vault)
     while True:
-        revision, quotes = client.snapshot(PREFIX)
-        yield _board(revision, quotes, quotes)
-        watch = client.watch(PREFIX, from_revision=revision + 1, conflate=True)
-        with contextlib.suppress(Compacted), watch as changes:
-            for event in changes:
-                quotes = {key: quote for key, quote in {**quotes, **event.changes}.items() if quote is not None}
-                yield _board(event.revision, quotes, event.changes)
+        with until_outage(Compacted):
+            revision, quotes = client.snapshot(PREFIX)
+            yield _board(revision, quotes, quotes)
+            with client.watch(PREFIX, from_revision=revision + 1, conflate=True) as changes:
+                for event in changes:
+                    quotes = {key: quote for key, quote in {**quotes, **event.changes}.items() if quote is not None}
+                    yield _board(event.revision, quotes, event.changes)
 
 
 def _board(revision: int, quotes: Mapping[str, str], changed: Iterable[str]) -> Board:

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from examples.common import arguments, client_of
+from examples.common import arguments, client_of, until_outage
 from vaultdb import Client
 from vaultdb.client import Key
 from vaultdb.errors import Compacted
@@ -56,13 +56,13 @@ class Strategy:
         `version` shows, but it never sees a mixture of two.
         """
         while True:
-            revision, values = self._client.snapshot(self._prefix)
-            yield self._config(revision, values)
-            watch = self._client.watch(self._prefix, from_revision=revision + 1)
-            with contextlib.suppress(Compacted), watch as changes:
-                for event in changes:
-                    values = {key: text for key, text in {**values, **event.changes}.items() if text is not None}
-                    yield self._config(event.revision, values)
+            with until_outage(Compacted):
+                revision, values = self._client.snapshot(self._prefix)
+                yield self._config(revision, values)
+                with self._client.watch(self._prefix, from_revision=revision + 1) as changes:
+                    for event in changes:
+                        values = {key: text for key, text in {**values, **event.changes}.items() if text is not None}
+                        yield self._config(event.revision, values)
 
     def _config(self, revision: int, values: Mapping[str, str]) -> Config:
         return Config(revision, {key.removeprefix(self._prefix): text for key, text in values.items()})

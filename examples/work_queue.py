@@ -12,9 +12,10 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from examples.common import arguments, client_of
+from examples.common import arguments, client_of, until_outage
 from vaultdb import Client
 from vaultdb.client import Key, Lease
+from vaultdb.errors import LeaseNotFound, Undecided
 
 
 def add(client: Client[str], queue: str, name: str, text: str) -> None:
@@ -70,7 +71,9 @@ def main() -> None:
         print(f"{options.names[0]} does {name}", flush=True)
         time.sleep(3)
 
-    work(client, "example", options.names[0], do)
+    while True:
+        with until_outage(LeaseNotFound, Undecided):  # The end of the lease withdraws an undecided claim.
+            work(client, "example", options.names[0], do)
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ def cluster_with(holder: bytes | None, answers: int, txn: VaultError | None = No
     return Cluster(script)
 
 
-def acquire(cluster: Cluster, wait_s: float) -> None:
+def acquire(cluster: Cluster, wait_s: float | None) -> None:
     cluster.run(
         acquire_lock(
             Lock(cluster.executor, "", 0, 60, None), ClientCalls(cluster.executor, BYTES), "report", "me", wait_s

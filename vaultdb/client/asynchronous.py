@@ -441,7 +441,7 @@ class AsyncClient(BaseClient[V]):
         it, but waits for it for up to `ttl_s` unless the task is cancelled.
         """
         lease = self._new_lease(Lease, ttl_s, callbacks.for_async("on_lost", on_lost))
-        async with self._keep_alive(lease, lease._grant(self._calls)):
+        async with self._keep_alive(lease, lease._acquire(self._calls)):
             yield lease
 
     @entered_once

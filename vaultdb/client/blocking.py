@@ -468,7 +468,7 @@ class Client(BaseClient[V]):
         another thread if the lease is lost.
         """
         lease = self._new_lease(Lease, ttl_s, callbacks.for_blocking("on_lost", on_lost))
-        return self._keep_alive(lease, lease._grant(self._calls))
+        return self._keep_alive(lease, lease._acquire(self._calls))
 
     @entered_once
     @contextmanager

@@ -48,7 +48,6 @@ from vaultdb.errors import (
     Unavailable,
     Unreadable,
     Untrusted,
-    VaultError,
     shown,
 )
 from vaultdb.runtime.clock import NS_PER_S
@@ -144,18 +143,18 @@ class BaseConsumer(Uncopyable, Generic[V]):
             with suppress(Forbidden):
                 found: Any = (yield from self._calls.read(Get(earlier))).result
                 self._key = earlier if found.revision else self._key
-        yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current)
-        key = Key(self._key, codec=BYTES)
-        # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
-        read = [key.get(), Key(self.prefix).last_number()]
-        try:
+        key, revision, position = Key(self._key, codec=BYTES), 0, 0
+
+        def load() -> Steps[None]:
+            nonlocal revision, position
+            # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
+            read = [key.get(), Key(self.prefix).last_number()]
             stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
-            position = _checked_position(self._key, stored.value)
-        except VaultError:
-            yield from self._lock._release()
-            raise
+            revision, position = stored.revision, _checked_position(self._key, stored.value)
+
+        yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current, load)
         self._move_to(position)
-        self._stored_revision, self._stored_position = stored.revision, position
+        self._stored_revision, self._stored_position = revision, position
 
     def _move_to(self, position: int) -> None:
         self._reader = TapeReader(self._calls, self.prefix, position)

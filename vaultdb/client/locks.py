@@ -40,11 +40,12 @@ from vaultdb.client._core.requests import (
     text_of,
 )
 from vaultdb.client._core.runtime import blocks, callbacks, forks, retry_log
-from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.executor import BACKOFF_S_MAX, RequestExecutor, RetryBudget
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.expressions import Key
-from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Undecided, VaultError
+from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Untrusted, VaultError
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 OnLost = Callable[[], object]
 """A function without arguments, which is called when a lease or lock is lost."""
@@ -117,6 +118,22 @@ class Lease(blocks.Uncopyable):
     def end(self) -> None:
         """Stop renewing the lease, and let it expire."""
         self._is_ended, self._needs_revoking = True, False
+
+    @property
+    def _is_renewable(self) -> bool:
+        """Whether enough time is left for the first renewal. Only then is a new lease handed to the program."""
+        return self.left_s > self.ttl_s / 4
+
+    def _acquire(self, calls: ClientCalls[Any]) -> Steps[None]:
+        """Get a lease, and replace it if an outage has used up most of its time."""
+        budget = RetryBudget(self._executor, calls.timeout_s)
+        yield from self._grant(calls)
+        while not self._is_renewable:
+            if (pause_s := budget.backoff_s()) is None:
+                raise Unavailable(f"the lease ran out before it was confirmed, because ttl_s={self.ttl_s} is too short")
+            left_s = (budget.deadline_ns - self._executor.now_ns()) / NS_PER_S - pause_s
+            yield SleepStep(pause_s)
+            yield from self._grant(ClientCalls(self._executor, calls.codec, timeout_s=max(left_s, pause_s)))
 
     def _grant(self, calls: ClientCalls[Any]) -> Steps[None]:
         self.ttl_s = seconds_of("ttl_s", self.ttl_s)
@@ -253,60 +270,82 @@ def acquire_lock(
     owner: str,
     wait_s: float | None,
     current: Callable[[], object] = threading.current_thread,
+    prepare: Callable[[], Steps[None]] | None = None,
 ) -> Steps[None]:
     """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit, unless the holder is
     the `current` thread or task of an interactive session; a program may have arranged for another one to release it.
-    Raises Taken, or Unavailable if the cluster does not answer in time.
+    Raises Taken, or Unavailable if there is a limit and the cluster does not answer in time.
+
+    `prepare` runs while the lock is held. If too little of the lease is left after it, everything starts again.
     """
     key = key_of(f"lock/{formatted(name)}")
     owner = text_of(f"the owner of the lock {name!r}", owner)
     wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
+
+    def attempt() -> Steps[bool]:
+        if lock._is_ended and lock._needs_revoking:  # An earlier attempt may have created the key, or still may.
+            with contextlib.suppress(LeaseNotFound):
+                yield from calls.executor.read(RevokeLease(lock.id), wait.calls().timeout_s)
+            lock.end()
+        answer = yield from wait.calls().read(Get(key))
+        assert isinstance(answer.result, KeyState)
+        if answer.result.value is None:
+            return (yield from _try_lock(lock, wait, owner, prepare))
+        holder = answer.result.value.decode(errors="replace")
+        own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
+        is_caller = own is not None and own.is_held and own._user is current()
+        if own is not None and own.is_held:
+            advice = " (close the earlier consumer, or leave the earlier `with` block)"
+            reason += f", which is this process{advice if is_caller else ''}"
+        if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
+            wait.limit_s = retry_log.QUIET_S if is_caller else math.inf
+        if wait.left_s <= 0:
+            raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
+        yield from wait.until_free(answer.revision, reason)
+        return False
+
     with contextlib.closing(wait):
         while True:
-            answer = yield from wait.calls().read(Get(key))
-            assert isinstance(answer.result, KeyState)
-            if answer.result.value is not None:
-                holder = answer.result.value.decode(errors="replace")
-                own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
-                if own is not None and own.is_held:
-                    reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
-                if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
-                    wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
-                if wait.left_s <= 0:
-                    yield from lock._release(GRACE_S / 2)
-                    raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
-                yield from wait.until_free(answer.revision, reason)
-            elif (yield from _try_lock(lock, wait, owner)):
-                lock._user = current()
-                _own_locks[key, lock.token, owner] = lock
-                return
+            try:
+                if (yield from attempt()):
+                    break
+            except VaultError as error:
+                raise_if_foreign(error)
+                if wait.limit_s != math.inf or error.retry_after_s is None or isinstance(error, Untrusted):
+                    if not isinstance(error, Unavailable):  # Otherwise the lock might stay taken until it expires.
+                        yield from lock._release(GRACE_S / 2 if error.retry_after_s else wait.calls().timeout_s)
+                    raise
+                lock._is_ended = True
+                wait.log(f"{key} cannot be acquired at present: {error}")
+                yield SleepStep(BACKOFF_S_MAX)
+    lock._user = current()
+    _own_locks[key, lock.token, owner] = lock
 
 
-def _try_lock(lock: Lock, wait: _LockWait, owner: str) -> Steps[bool]:
+def _try_lock(lock: Lock, wait: _LockWait, owner: str, prepare: Callable[[], Steps[None]] | None) -> Steps[bool]:
     """Try to create the lock's key. The lease of a lost race is used again, unless it is due for renewal."""
     key, now_ns = wait.key, lock._executor.now_ns
     if not lock._needs_revoking or lock.left_s < 2 / 3 * lock.ttl_s:
         yield from lock._grant(wait.calls())
     started_ns = now_ns()
-    try:
+    with contextlib.suppress(LeaseNotFound):
         attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
-    except LeaseNotFound as error:
-        lock.end()
-        reason = f"the lease for {key} expired before the lock was acquired, because ttl_s={lock.ttl_s} is too short"
-        if wait.left_s + GRACE_S <= 0:
-            raise Unavailable(reason) from error
-        wait.log(reason)
-        return False
-    except Undecided:  # Otherwise the lock might stay taken until its lease expires.
-        yield from lock._release(GRACE_S / 2)
-        raise
-    assert isinstance(attempt.result, TxnReply)
-    if not attempt.result.succeeded:
-        wait.lost_race((now_ns() - started_ns) / NS_PER_S)
-        return False
-    lock.key, lock.token = key, attempt.revision
-    lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
-    return True
+        assert isinstance(attempt.result, TxnReply)
+        if not attempt.result.succeeded:
+            wait.lost_race((now_ns() - started_ns) / NS_PER_S)
+            return False
+        lock.key, lock.token = key, attempt.revision
+        lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
+        if prepare is not None:
+            yield from prepare()
+        if lock._is_renewable:
+            return True
+    reason = f"the lease for {key} ran out while it was being acquired, because ttl_s={lock.ttl_s} is too short"
+    if wait.left_s + GRACE_S <= 0:
+        raise Unavailable(reason)
+    wait.log(reason)
+    lock._is_ended = True
+    return False
 
 
 class _LockWait:

@@ -7,7 +7,7 @@ separate operations.
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from bench.chaos.workload.base import WorkloadState
 from bench.checkers.history import Changes, EndOp, LockHold, ModelLease, RecordedOp, State, put
@@ -20,6 +20,10 @@ FENCED = "fenced"
 TTL_S = 2.0
 _WAIT_S = 5.0
 _WRITES_MAX = 6
+_DISCARD_NS = int((2 / 3 - 1 / 4) * TTL_S * NS_PER_S)
+"""The least time after which the client gives up a lock that it has just created. It begins with two thirds of the
+lease or more, and needs a quarter to be left.
+"""
 
 
 @dataclass(frozen=True)
@@ -27,6 +31,8 @@ class AcquireOp:
     key: str
     owner: str
     """A value that is unique to this acquisition. It is also the name of the lock's lease in the model."""
+    is_discarded: bool = False
+    """Whether this is an earlier attempt of a successful call, which had a lease of its own."""
 
     @property
     def keys(self) -> frozenset[str]:
@@ -34,10 +40,28 @@ class AcquireOp:
 
     @property
     def lease(self) -> ModelLease:
-        return ModelLease(self.owner, int(TTL_S * NS_PER_S))
+        return ModelLease(self.owner + " (discarded)" * self.is_discarded, int(TTL_S * NS_PER_S))
 
     def step(self, state: State) -> tuple[object, Changes]:
         return (False, {}) if self.key in state else (True, put({self.key: self.owner}, self.lease))
+
+
+def discarded_attempts(client: int, acquire: AcquireOp, invoked_ns: int) -> list[RecordedOp]:
+    """Returns the acquisitions and releases that a call which ends now may have made without reporting them, because
+    their replies came too late. A quick call has none.
+    """
+    count = (monotonic_ns() - invoked_ns) // _DISCARD_NS
+    return [RecordedOp(client, one, invoked_ns) for one in (acquire, EndOp(acquire.lease.name, acquire.keys)) * count]
+
+
+def unconfirmed_attempts(operation: RecordedOp) -> list[RecordedOp]:
+    """Returns the discarded attempts of a call that reports no revision. Nothing tells their leases from that of
+    `operation`, so if there may be any, the model no longer treats it as one lease with one time to live.
+    """
+    assert isinstance(operation.command, AcquireOp)
+    if attempts := discarded_attempts(operation.client, operation.command, operation.invoked_ns):
+        operation.renews = None
+    return attempts
 
 
 @dataclass(frozen=True)
@@ -72,10 +96,14 @@ class LockClient:
         async with AsyncExitStack() as stack:
             try:
                 lock = await stack.enter_async_context(self._lock(acquire))
-            except Unknown:
-                self.operations.append(operation)
+            except VaultError as error:
+                if isinstance(error, Unknown):
+                    self.operations.append(operation)
+                self.operations += unconfirmed_attempts(operation)
                 raise
             self._complete(operation, True, lock.token)
+            discarded = replace(acquire, is_discarded=True)
+            self.operations += discarded_attempts(operation.client, discarded, operation.invoked_ns)
             from_ns = until_ns = monotonic_ns()
             for _ in range(self._workload.rng.randint(1, _WRITES_MAX)):
                 await self._write(acquire, lock)

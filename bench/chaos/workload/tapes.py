@@ -8,12 +8,13 @@ Consumers also repeat batches, and commit them from several tasks, of which the 
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import OpResult, SendHttp, SendNative
 from bench.chaos.workload.base import SingleKeyOp, WorkloadState
-from bench.chaos.workload.locks import TTL_S, AcquireOp
+from bench.chaos.workload.locks import TTL_S, AcquireOp, unconfirmed_attempts
 from bench.checkers.history import Changes, EndOp, ModelLease, RecordedOp, State, binding, put, removed
 from vaultdb.client import AsyncClient, AsyncConsumer, Key
 from vaultdb.errors import BadRequest, Gap, Lost, Unknown, VaultError
@@ -152,12 +153,14 @@ class ConsumerClient:
         """
         acquire, client = AcquireOp(_LOCK, self._workload.value()), self._workload.client
         end = RecordedOp(client, EndOp(acquire.owner, acquire.keys), monotonic_ns())
-        self._record.operations += [
-            RecordedOp(client, acquire, end.invoked_ns, renews=acquire.lease),
-            RecordedOp(client, CreatePositionOp(), end.invoked_ns),
-            end,
-        ]
-        async with self._client.consume(TAPE, _NAME, ttl_s=TTL_S, wait_s=_WAIT_S, owner=acquire.owner) as consumer:
+        start = RecordedOp(client, acquire, end.invoked_ns, renews=acquire.lease)
+        self._record.operations += [start, RecordedOp(client, CreatePositionOp(), end.invoked_ns), end]
+        async with AsyncExitStack() as stack:
+            try:
+                block = self._client.consume(TAPE, _NAME, ttl_s=TTL_S, wait_s=_WAIT_S, owner=acquire.owner)
+                consumer = await stack.enter_async_context(block)
+            finally:
+                self._record.operations += unconfirmed_attempts(start)
             try:
                 for _ in range(self._workload.rng.randint(1, _POLLS_MAX)):
                     if not stopping.is_set():
