@@ -83,6 +83,7 @@ def ordinary_arguments(folder, revision):
         **dict.fromkeys(["on_change", "on_lost", "function"], lambda *_: None),
         **dict.fromkeys(["then", "otherwise"], Key(key).delete()),
         **dict.fromkeys(["cacert", "cert", "token"], ""),
+        "token_file": None,
         "prefix": f"{folder}t/",
         "start": f"{folder}t/{2:020}",
         "end": f"{folder}t/{3:020}",

@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from vaultdb.errors import Unauthorized, Unknown
 from vaultdb.files.store import TransferStore
 
 
@@ -54,3 +55,16 @@ def test_a_count_that_takes_too_long_is_left_out_and_no_other_node_is_asked(node
     assert (revision, list(rows)) == (7, [("a", b"1")])
     assert [len(node.requests) for node in nodes] == [2, 0]
     store.close()
+
+
+def test_a_refused_retry_does_not_hide_that_a_write_may_have_happened(monkeypatch: pytest.MonkeyPatch) -> None:
+    errors = [Unknown("the reply was lost"), Unauthorized("revoked"), Unauthorized("revoked")]
+
+    def fail(*_: object) -> None:
+        raise errors.pop(0)
+
+    monkeypatch.setattr(TransferStore, "_request", fail)
+    store = TransferStore([("127.0.0.1", 1), ("127.0.0.1", 2)], timeout_s=10, retry_timeout_s=0)
+    for expected in (Unknown, Unauthorized):
+        with pytest.raises(expected):
+            store.put([], "name")

@@ -24,7 +24,7 @@ def admin_of(configuration: Config, addresses: list[tuple[str, int]] | None = No
         addresses or http_addresses(configuration),
         timeout_s=admin_timeout_s(configuration),
         trust=trust_of(configuration.security),
-        token=tokens.find(configuration.security.token_file),
+        token=tokens.TokenSource(None, configured_file=configuration.security.token_file),
     )
 
 

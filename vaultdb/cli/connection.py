@@ -117,7 +117,7 @@ def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None)
         "nodes": [*found["nodes"]],
         "cacert": found["cacert"],
         "cert": found["cert"] and tuple(found["cert"]),
-        "token": tokens.find(found["token_file"]),
+        "token": tokens.TokenSource(None, configured_file=found["token_file"]),
     }
 
 

@@ -18,6 +18,7 @@ from vaultdb.client._transport.error_decoder import decode_http_error
 from vaultdb.errors import ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
+from vaultdb.net.tokens import Token, TokenSource
 
 if TYPE_CHECKING:
     from vaultdb.client.node_http import NodeHttpClient
@@ -42,13 +43,18 @@ class ClusterAdmin:
     """
 
     def __init__(
-        self, addresses: Sequence[tuple[str, int]], *, timeout_s: float, trust: Trust | None = None, token: str = ""
+        self,
+        addresses: Sequence[tuple[str, int]],
+        *,
+        timeout_s: float,
+        trust: Trust | None = None,
+        token: Token = "",
     ) -> None:
         """`addresses` are the hosts and HTTP ports of nodes. `timeout_s` applies to each node, and should be longer
         than the node's own request timeout. `trust` is None if the nodes do not use TLS.
         """
         self._trust = trust
-        self._token = tokens.checked(token)
+        self._token = token if isinstance(token, TokenSource) else tokens.checked(token)
         self._headers = [("Connection", "close")]
         self._addresses = addresses
         self._timeout_s = timeout_s

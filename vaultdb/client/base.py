@@ -21,7 +21,7 @@ from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client._unclosed import SessionOwner
 from vaultdb.client.codecs import BYTES, Codec
-from vaultdb.client.environment import CertFiles, nodes_or_default
+from vaultdb.client.environment import CertFiles, FilePath, nodes_or_default
 from vaultdb.client.locks import L, OnLost
 from vaultdb.client.values import Entry, Event
 from vaultdb.errors import BadRequest, Unreadable
@@ -63,6 +63,7 @@ class BaseClient(Generic[V]):
         read: Read = "linearizable",
         timeout_s: float = 30.0,
         token: str | None = None,
+        token_file: FilePath | None = None,
         cacert: str | None = None,
         cert: CertFiles | None = None,
         joint_puts: bool = False,
@@ -74,7 +75,8 @@ class BaseClient(Generic[V]):
 
         `codec` is the type of the values: BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON or your own Codec. `read`
         is the consistency level of reads. `timeout_s` applies to each call, including all its retries. `token` defaults
-        to the variable VAULTDB_TOKEN, or to the contents of the file that VAULTDB_TOKEN_FILE names.
+        to the contents of `token_file`, to the variable VAULTDB_TOKEN, or to the file that VAULTDB_TOKEN_FILE names. A
+        file is read again when a node rejects its token.
 
         `cacert` is a PEM file with the certificate authorities to trust; the default is the variable VAULTDB_CACERT. It
         turns TLS on. So does "https://host:port", which without `cacert` uses the system's authorities. `cert` is the
@@ -83,7 +85,8 @@ class BaseClient(Generic[V]):
         With `joint_puts`, concurrent plain puts may be merged into one transaction, with one revision and one watch
         event. That is several times faster.
         """
-        connection_args = (*nodes_or_default(nodes, cacert, cert), TokenSource(token), joint_puts)
+        login = token if isinstance(token, TokenSource) else TokenSource(token, file=token_file)
+        connection_args = (*nodes_or_default(nodes, cacert, cert), login, joint_puts)
         self.__setstate__((connection_args, (codec, read, timeout_s)))
         if nodes is None:
             _default_clients[id(self)] = self

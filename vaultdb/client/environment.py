@@ -15,6 +15,7 @@ from vaultdb.errors import ConfigInvalid
 if TYPE_CHECKING:
     from vaultdb.net.tls import Trust
 
+FilePath = str | os.PathLike[str]
 CertFiles = str | tuple[str, str]
 """A client certificate: one file that also contains the key, or a pair of files."""
 

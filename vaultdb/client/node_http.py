@@ -16,7 +16,7 @@ from vaultdb.client._transport.blocking_connections import BlockingConnection
 from vaultdb.client._transport.error_decoder import decode_http_error, extension_error
 from vaultdb.client._transport.http_format import RawResponse
 from vaultdb.client._transport.wires import BadResponse, Headers, PlainHttpWire
-from vaultdb.errors import Unavailable, Unknown, VaultError
+from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import tokens
 
 if TYPE_CHECKING:
@@ -67,12 +67,19 @@ class BaseNodeHttpClient:
     """
 
     def __init__(
-        self, host: str, port: int, *, timeout_s: float = 10.0, trust: Trust | None = None, token: str = ""
+        self,
+        host: str,
+        port: int,
+        *,
+        timeout_s: float = 10.0,
+        trust: Trust | None = None,
+        token: tokens.Token = "",
     ) -> None:
         """`trust` is None if the node does not use TLS. Raises ConfigInvalid for a malformed token."""
         self._port = NodeEndpoint(host, port, 0).http
         self.address = self._port.node.name
-        self.token = tokens.checked(token)
+        self._token_source = token if isinstance(token, tokens.TokenSource) else None
+        self.token = token.token if isinstance(token, tokens.TokenSource) else tokens.checked(token)
         """The token to send with the next requests, or "" for none."""
         self._timeout_s = timeout_s
         self._trust = trust
@@ -99,9 +106,9 @@ class BaseNodeHttpClient:
 class NodeHttpClient(BaseNodeHttpClient):
     """Sends one request at a time to a node, over a persistent connection that is reopened after an error.
 
-    Nothing is retried. A request raises Unavailable if no connection could be made, so that nothing was sent. It raises
-    Unknown if there was no response, or its subclass BadResponse if the response was invalid. If an OSError was the
-    reason, such as a TimeoutError, it is the exception's `__cause__`.
+    Nothing is retried, except with a replaced token. A request raises Unavailable if no connection could be made, so
+    that nothing was sent. It raises Unknown if there was no response, or its subclass BadResponse if the response was
+    invalid. If an OSError was the reason, such as a TimeoutError, it is the exception's `__cause__`.
     """
 
     _connection: BlockingConnection | None = None
@@ -125,12 +132,15 @@ class NodeHttpClient(BaseNodeHttpClient):
         """
         data = self._wire.encode(method, path, body, headers, self.token, bytes_max)
         try:
-            return Response.from_raw(self._connect().request(data, self._timeout_s))
+            response = Response.from_raw(self._connect().request(data, self._timeout_s))
         except Unknown as error:
-            return self._response_after(error)
+            response = self._response_after(error)
         finally:
             if not self._wire.keeps_alive:
                 self.close()
+        if self._replace_token(response):
+            return self.request(method, path, body, headers, bytes_max=bytes_max)
+        return response
 
     def stream(
         self, method: str, path: str, headers: Headers = (), *, read_timeout_s: float | None = None
@@ -162,7 +172,16 @@ class NodeHttpClient(BaseNodeHttpClient):
             raise BadResponse(
                 f"{self.address} responded with HTTP status {response.status}, and does not appear to be a VaultDB node"
             )
+        if self._replace_token(response):
+            return self.stream(method, path, headers, read_timeout_s=read_timeout_s)
         raise response.error()
+
+    def _replace_token(self, response: Response) -> bool:
+        """Switch to a new token if the response rejects the current one, and return whether there was one."""
+        if self._token_source is None or response.status < 400 or not isinstance(response.error(), Unauthorized):
+            return False
+        refused, self.token = self.token, self._token_source.reload()
+        return self.token != refused
 
     def close(self) -> None:
         """Close the connection. The next request opens a new one."""

@@ -21,6 +21,7 @@ from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest
 from vaultdb.files.redis_collections import KINDS, CollectionSource, as_dict
 from vaultdb.kv.encoding import hashes, parts
 from vaultdb.net.tls import Trust
+from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 STEP_KEYS = 500
@@ -59,8 +60,11 @@ class CopyProgress(NamedTuple):
 class ImportTarget:
     """Writes to any node of a cluster, and switches to the next one if a node fails."""
 
-    def __init__(self, addresses: Sequence[RedisAddress], trust: Trust | None = None) -> None:
-        """`trust` is None if the nodes do not speak TLS."""
+    def __init__(
+        self, addresses: Sequence[RedisAddress], trust: Trust | None = None, login: TokenSource = NO_TOKEN
+    ) -> None:
+        """`trust` is None if the nodes do not speak TLS. The token of `login` is read again for each connection."""
+        self._login = login
         self._trust = trust
         self._addresses = list(addresses)
         self._client: RedisClient | None = None
@@ -76,7 +80,8 @@ class ImportTarget:
         while True:
             try:
                 if self._client is None:
-                    self._client = RedisClient(self._addresses[0], trust=self._trust)
+                    address = self._addresses[0]._replace(password=self._login.reload() or self._addresses[0].password)
+                    self._client = RedisClient(address, trust=self._trust)
                 for at, reply in zip(pending, self._client.pipeline([requests[at] for at in pending]), strict=True):
                     replies[at] = reply
                 failed = (at for at in pending if isinstance(replies[at], hiredis.ReplyError))

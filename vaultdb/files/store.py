@@ -19,6 +19,7 @@ from vaultdb.errors import BadRequest, Unavailable, Unknown, VaultError
 from vaultdb.files.records import ExportedPart, ImportRecord
 from vaultdb.kv.encoding.parts import TYPE_FIELD
 from vaultdb.net.tls import Trust
+from vaultdb.net.tokens import Token
 
 _REVISION = "vaultdb-revision"
 _HISTORY_LISTS = ("purges", "changes")
@@ -35,7 +36,7 @@ class TransferStore:
         timeout_s: float,
         retry_timeout_s: float,
         trust: Trust | None = None,
-        token: str = "",
+        token: Token = "",
     ) -> None:
         """`timeout_s` applies to one response, and `retry_timeout_s` to all retries of a call. `trust` is None if the
         nodes do not use TLS.
@@ -55,7 +56,15 @@ class TransferStore:
         path, body = _request_of(group)
         headers = [("Idempotency-Key", name), ("Content-Type", "application/json")]
         send = partial(self._request, "POST", path, body, headers)
-        return int(self._failover.call(send, _is_temporary, waits_for=VaultError, give_up=_write_error)["revision"])
+        failures: list[VaultError] = []
+
+        def may_retry(error: VaultError) -> bool:
+            failures.append(error)
+            if not _is_temporary(error) and any(isinstance(one, Unknown) for one in failures):
+                raise _write_error(failures) from error
+            return _is_temporary(error)
+
+        return int(self._failover.call(send, may_retry, waits_for=VaultError, give_up=_write_error)["revision"])
 
     def count(self, prefix: str) -> int | None:
         """Return the number of keys with this prefix, or None on an error. Counting many millions can time out, and

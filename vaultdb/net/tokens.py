@@ -106,23 +106,43 @@ def checked(token: str | None) -> str:
 class TokenSource:
     """Holds the token that a program sends to nodes, and reloads it when a node rejects it."""
 
-    def __init__(self, token: str | None = "") -> None:
-        """If `token` is None, it is taken from the environment with `find`. Raises ConfigInvalid."""
-        self._is_found = token is None
-        self.token = checked(token)
+    has_changed = False
+    """Whether the token has ever been replaced."""
+    _file = _configured_file = ""
+
+    def __init__(
+        self, token: str | None = "", *, file: str | os.PathLike[str] | None = None, configured_file: str = ""
+    ) -> None:
+        """If `token` is None, it is read from `file`, or else found with `find`. Raises ConfigInvalid."""
+        if file is not None:
+            if token is not None or not isinstance(file, str | os.PathLike):
+                raise ConfigInvalid("token_file", ["it must be a path, and cannot be combined with `token`"])
+            self._file = os.path.abspath(os.path.expanduser(file))
+        self._is_found, self._configured_file = token is None, configured_file
+        self.token = self._load() if token is None else checked(token)
         """The current token, or an empty string if there is none."""
 
+    def _load(self) -> str:
+        try:
+            return _read(Path(self._file)) if self._file else find(self._configured_file)
+        except OSError as error:  # The message omits the path, in case the token itself was passed instead.
+            raise ConfigInvalid("token_file", [f"the file cannot be read: {error.strerror}"]) from None
+
+    def reload(self) -> str:
+        """Return the token, after reading it again if it came from the environment or a file."""
+        with contextlib.suppress(ConfigInvalid):  # the file may be written at this moment
+            if self._is_found and (token := self._load()) and token != self.token:
+                self.token, self.has_changed = token, True
+        return self.token
+
     def is_replaced(self, refused: str) -> bool:
-        """Return whether there is a different token to try after a node has rejected the token `refused`. A token that
-        came from the environment or a file is read again first.
-        """
-        if self._is_found and self.token == refused:
-            with contextlib.suppress(ConfigInvalid):  # the file may be written at this moment
-                self.token = find()
-        return self.token != refused
+        """Return whether there is a different token to try after a node has rejected the token `refused`."""
+        return self.token != refused or self.reload() != refused
 
 
 NO_TOKEN = TokenSource()
+Token = str | TokenSource
+"""A fixed token, or the source of one that may be replaced."""
 
 
 def headers(token: str) -> dict[str, str]:

@@ -8,6 +8,7 @@ import re
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,14 +19,23 @@ from tests.client.conftest import HISTORY_REVISIONS, connect
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
+from vaultdb.cli import connection
+from vaultdb.cli.admin import top
+from vaultdb.cli.options import ClusterOptions
+from vaultdb.cli.transfer import common, redis_copy
+from vaultdb.client._core.reading import ranges
+from vaultdb.client._core.requests import Batch
+from vaultdb.client._transport.error_decoder import decode_error
 from vaultdb.client.admin import ClusterAdmin
-from vaultdb.errors import Unavailable
+from vaultdb.errors import ConfigInvalid, Unavailable
+from vaultdb.files.records import ImportRecord
 from vaultdb.net import tokens
 from vaultdb.net.tls import Trust
 
 pytestmark = pytest.mark.system
 
 TOKEN = tokens.generate()
+REVOKED = {"code": "unauthorized", "outcome": "rejected"}
 
 
 @pytest.fixture(scope="module")
@@ -151,6 +161,92 @@ def test_tasks_reload_the_token_from_its_file(secure: tuple[str, str], rotation:
             assert await client.get("tasks") == b"%d" % total
 
     asyncio.run(main())
+
+
+def test_writes_that_wait_during_a_rotation_are_retried_with_the_new_token(
+    secure: tuple[str, str], rotation: TokenRotator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The token is replaced after the node has executed a batch, whose second result the client sees as refused."""
+    monkeypatch.delenv(tokens.FILE_VARIABLE)
+    with Client(secure[0], cacert=secure[1], token_file=rotation.file) as client:
+        send, keys = client._transport.send, [uuid.uuid4().hex for _ in range(2)]
+
+        def refuse_once(port: Any, request: Any, *rest: Any) -> Any:
+            reply = send(port, request, *rest)
+            if type(request) is not Batch:
+                return reply
+            client._transport.send = send
+            rotation.next()
+            return reply._replace(result=[reply.result[0], decode_error("", REVOKED, None)])
+
+        client._transport.send = refuse_once
+        with client.batch() as batch:
+            totals = [batch.increment(key) for key in keys]
+        assert [total.value for total in totals] == [1, 1]
+
+
+@pytest.mark.parametrize("client", ["blocking-native", "asynchronous-native", "blocking-http"], indirect=True)
+def test_a_scan_continues_with_a_new_token(
+    client: Any, rotation: TokenRotator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ranges, "_page_limit", lambda _: 1)
+    client.put_many(dict.fromkeys("abc", b""))
+    vars(client._transport._login).update(vars(tokens.TokenSource(None, file=rotation.file)))
+    client.close()
+    entries = client.scan()
+    assert next(entries).key == "a"
+    rotation.next()
+    assert [entry.key for entry in entries] == ["b", "c"]
+
+
+def test_the_connections_of_commands_reload_the_token(
+    secure: tuple[str, str], rotation: TokenRotator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address, cacert = secure
+    endpoints = {"nodes": {address: None}, "cacert": cacert, "cert": None, "token_file": str(rotation.file)}
+    with (
+        common.open_store(ClusterOptions(), address, cacert) as (store, _),
+        redis_copy.target(ClusterOptions(), address, cacert) as target,
+    ):
+        admin = common.find_cluster(ClusterOptions(), address, cacert).admin
+        for call in (lambda: store.put([ImportRecord(1, "k", b"")], uuid.uuid4().hex), lambda: [*store.scan("")[1]]):
+            rotation.next()
+            assert call()
+        assert admin.members(stale=True)
+        for _ in range(2):
+            rotation.next()
+            assert target.pipeline([["SET", "k", "1"]]) == [b"OK"]
+    monkeypatch.delenv(tokens.FILE_VARIABLE)
+    monkeypatch.setattr(connection, "_cache_key", lambda *_: "")
+    monkeypatch.setattr(connection, "_cached", lambda _: endpoints)
+    with Client(**connection._client_args(ClusterOptions(), None, None)) as client:
+        rotation.next()
+        assert client.get("k") == b"1"
+
+
+def test_top_reloads_the_token(rotation: TokenRotator, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[str] = []
+
+    async def fetch(_client: Any) -> None:
+        if len(sent) == 2:
+            raise EOFError
+        rotation.next()
+
+    monkeypatch.setattr(top, "_REFRESH_S", 0)
+    monkeypatch.setattr(top, "render", lambda *_: "")
+    monkeypatch.setattr(top.output, "is_terminal", lambda: True)
+    monkeypatch.setattr(top, "load", SimpleNamespace(fetch=fetch, merge=lambda _: {"nodes": ["node0"]}))
+    clients = {"node0": SimpleNamespace(set_token=sent.append, close=lambda: None)}
+    with pytest.raises(EOFError):
+        asyncio.run(top._show(clients, tokens.TokenSource(None), 1, as_json=False))
+    assert sent[0] != sent[1] == rotation.file.read_text()
+
+
+def test_mistakes_with_a_token_file_are_reported(rotation: TokenRotator) -> None:
+    for options in ({"token": TOKEN, "token_file": rotation.file}, {"token_file": TOKEN}, {"token_file": 3}):
+        with pytest.raises(ConfigInvalid, match="token_file") as raised:
+            Client("127.0.0.1:1", **options)
+        assert TOKEN not in str(raised.value)
 
 
 @pytest.fixture

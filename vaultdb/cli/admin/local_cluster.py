@@ -89,7 +89,7 @@ def runner_of(
         http_addresses(configuration),
         timeout_s=expansion.CHANGE_TIMEOUT_S,
         trust=trust_of(configuration.security),
-        token=tokens.find(configuration.security.token_file),
+        token=tokens.TokenSource(None, configured_file=configuration.security.token_file),
     )
     return ClusterRunner(configuration, source, parts, echo, cluster)
 

@@ -52,15 +52,15 @@ def top(options: ClusterOptions, as_json: bool, rows: int) -> None:
     On a terminal, the report is refreshed every second until you press Ctrl-C. Otherwise it is printed once.
     """
     config, _ = options.connect()
-    token, trust = tokens.find(config.security.token_file), trust_of(config.security)
-    clients = {node.name: StatusClient(node, _TIMEOUT_MS, trust, token=token) for node in config.nodes}
+    login, trust = tokens.TokenSource(None, configured_file=config.security.token_file), trust_of(config.security)
+    clients = {node.name: StatusClient(node, _TIMEOUT_MS, trust) for node in config.nodes}
     with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(_show(clients, rows, as_json=as_json))
+        asyncio.run(_show(clients, login, rows, as_json=as_json))
 
 
-async def _show(clients: Mapping[str, StatusClient], rows: int, *, as_json: bool) -> None:
+async def _show(clients: Mapping[str, StatusClient], login: tokens.TokenSource, rows: int, *, as_json: bool) -> None:
     try:
-        document = await _collect(clients)
+        document = await _collect(clients, login.token)
         if not document["nodes"]:
             raise Unavailable("\n  ".join(["cannot get load statistics from any node:", *_missing(document)]))
         if as_json:
@@ -72,16 +72,17 @@ async def _show(clients: Mapping[str, StatusClient], rows: int, *, as_json: bool
                 while True:
                     live.update(render(document, rows), refresh=True)
                     await asyncio.sleep(_REFRESH_S)
-                    document = await _collect(clients)
+                    document = await _collect(clients, login.reload())
     finally:
         for client in clients.values():
             client.close()
 
 
-async def _collect(clients: Mapping[str, StatusClient]) -> _Document:
+async def _collect(clients: Mapping[str, StatusClient], token: str) -> _Document:
     """Return the load of the nodes that answer. The field `missing` says why the others do not."""
 
     async def fetch(client: StatusClient) -> load.LoadReport | str:
+        client.set_token(token)
         try:
             return await load.fetch(client)
         except NoAnswer as error:

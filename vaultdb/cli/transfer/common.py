@@ -65,7 +65,7 @@ class ClusterAccess(NamedTuple):
     addresses: list[tuple[str, int]]
     timeout_s: float
     trust: Trust | None
-    token: str
+    token: tokens.TokenSource
     configuration: Config | None
     """The configuration with all current members, or None if the nodes were given explicitly."""
 
@@ -74,12 +74,12 @@ def find_cluster(options: ClusterOptions, nodes: str | None, cacert: str | None)
     """Find the cluster from the explicit nodes or the configuration. Raises Unavailable if it is not running."""
     if wanted := explicit_client_args(options, nodes, cacert):
         addresses, trust = nodes_or_default(**wanted)
-        token = tokens.find()
+        token = tokens.TokenSource(None)
         admin = ClusterAdmin(addresses, timeout_s=ATTEMPT_TIMEOUT_S_MAX, trust=trust, token=token)
         return ClusterAccess(admin, addresses, ATTEMPT_TIMEOUT_S_MAX, trust, token, None)
     found, addresses = discovery.endpoints(options.local_cluster().config)
     timeout_s = admin_timeout_s(found)
-    token = tokens.find(found.security.token_file)
+    token = tokens.TokenSource(None, configured_file=found.security.token_file)
     return ClusterAccess(admin_of(found, addresses), addresses, timeout_s, trust_of(found.security), token, found)
 
 

@@ -32,8 +32,8 @@ def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> It
     else:
         members = access.admin.members(stale=True)["members"]
         found = [(host, _native_port(host, port, members)) for host, port in access.addresses]
-    addresses = [RedisAddress(host, port, password=access.token or None) for host, port in found]
-    with contextlib.closing(ImportTarget(addresses, access.trust)) as cluster:
+    addresses = [RedisAddress(host, port) for host, port in found]
+    with contextlib.closing(ImportTarget(addresses, access.trust, access.token)) as cluster:
         yield cluster
 
 

@@ -305,8 +305,8 @@ class _LoopState:
         """
         self.connecting: dict[NodePort, asyncio.Task[None]] = {}
         self.spawned: set[asyncio.Task[None]] = set()
-        self.opening: dict[str, asyncio.Task[NodeReply]] = {}
-        """The task that is opening a session, by the session's idempotency key."""
+        self.opening: dict[tuple[str, str], asyncio.Task[NodeReply]] = {}
+        """The task that is opening a session, by the session's idempotency key and the token."""
 
 
 class AsyncConnectionPool:
@@ -331,13 +331,13 @@ class AsyncConnectionPool:
 
     async def _open_session(self, port: NodePort, request: OpenSession, timeout_s: float) -> NodeReply:
         """Open a session. Concurrent calls for the same session share one request."""
-        state = self._loops.get()
-        opening = state.opening.get(request.key)
+        state, key = self._loops.get(), (request.key, self._login.token)
+        opening = state.opening.get(key)
         if opening is None or opening.done():
             opening = asyncio.create_task(self._send(port, request, None, timeout_s))
             # retrieve the error even if all waiters are gone
             opening.add_done_callback(lambda done: done.cancelled() or done.exception())
-            state.opening = {request.key: opening}
+            state.opening = {key: opening}
         return await asyncio.shield(opening)
 
     async def _send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
@@ -354,7 +354,9 @@ class AsyncConnectionPool:
         wire = connection.wire
         try:
             return wire.answer_of(request, await connection.request(wire.encoded(request, write_id), deadline))
-        except (NotNative, Unauthorized):
+        except (NotNative, Unauthorized):  # the other connections to this port would get the same answer
+            for one in state.native[port, pool_of(request)]:
+                one.drain()
             connection.drain()
             raise
 

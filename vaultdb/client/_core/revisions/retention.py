@@ -9,7 +9,7 @@ from vaultdb.client._core.requests import HistoryRequest, NodeReply, boundary_of
 from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.values import RetentionRule
-from vaultdb.errors import NotFound
+from vaultdb.errors import NotFound, Undecided
 
 _ROUTE = "/retention"
 
@@ -42,9 +42,11 @@ def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
     before: Any = (yield from calls.executor.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
     try:
         yield from calls.executor.read_with_node(removal, budget)
-    except NotFound:
-        if all(rule["prefix"] != prefix for rule in before["rules"]):
+    except (NotFound, Undecided) as error:
+        if not isinstance(refusal := error.__cause__ if isinstance(error, Undecided) else error, NotFound):
             raise
+        if all(rule["prefix"] != prefix for rule in before["rules"]):
+            raise refusal from None
 
 
 def purge(calls: ClientCalls[Any], key: str) -> Steps[NodeReply]:

@@ -17,11 +17,18 @@ from vaultdb import limits
 from vaultdb.client._core.requests import TRANSACTIONS, Batch, Get, KeyState, NodeReply, Request, WriteId
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import (
+    AnswerTooLarge,
     BadRequest,
-    Forbidden,
+    LeaseExists,
+    LeaseFull,
+    LeaseNotFound,
+    NotANumber,
+    OutOfRange,
+    PreconditionFailed,
     SessionNotFound,
     TooLarge,
     TooMuchAtOnce,
+    Unauthorized,
     Unavailable,
     Undecided,
     Unknown,
@@ -32,6 +39,8 @@ from vaultdb.runtime.interrupts import raise_if_foreign
 
 _TRIAL_TRANSACTIONS = 4
 _TRIAL_INTERVAL_S = 60
+_STORED = (PreconditionFailed, OutOfRange, NotANumber, LeaseNotFound, LeaseExists, LeaseFull, AnswerTooLarge)
+"""The errors that only the state machine returns for a write, and that it stores under the write's id."""
 
 
 class TxnSupport:
@@ -109,13 +118,13 @@ class BatchSender:
                 yield from self._send_part(start, end)
             except VaultError as error:
                 raise_if_foreign(error)
-                if error.retry_after_s is not None or isinstance(error, Unknown | SessionNotFound):
-                    raise
                 boundaries = [one for one in self._batch.boundaries if start < one < end]
-                if boundaries and isinstance(error, BadRequest | TooLarge):
-                    self._support.refused(error)
+                is_shared = error.retry_after_s is not None or isinstance(error, Unknown | SessionNotFound)
+                refusal = error.__cause__ if isinstance(error, Undecided) else error
+                if boundaries and isinstance(refusal, BadRequest | TooLarge):
+                    self._support.refused(refusal)
                     yield from self._send_until(boundaries[len(boundaries) // 2])
-                elif boundaries or not self._batch.boundaries:
+                elif is_shared or boundaries or not self._batch.boundaries:
                     raise
                 else:  # The error belongs to a single call.
                     self._results += [error] * (end - start)
@@ -143,14 +152,20 @@ class BatchSender:
             self._results.append(answer)
 
 
-def final_results(batch: Batch, answer: NodeReply, unknown: Unknown | None) -> NodeReply:
+def final_results(
+    batch: Batch, answer: NodeReply, unknown: Unknown | None, has_new_token: Callable[[], bool]
+) -> NodeReply:
     """Return the reply to a batch with those results that are final, or raise an error that has the batch resent. A
     node does not repeat the operations that succeeded. `unknown` is the error of an earlier attempt that may have taken
     effect.
     """
     results: Any = answer.result
     for position, one in enumerate(results):
-        if isinstance(one, VaultError) and (one.retry_after_s is not None or isinstance(one, SessionNotFound)):
+        if not isinstance(one, VaultError):
+            continue
+        if isinstance(one, Unauthorized) and has_new_token():  # The token was revoked while the operation waited.
+            one.retry_after_s = 0
+        if one.retry_after_s is not None or isinstance(one, SessionNotFound):
             if position and isinstance(one, TooMuchAtOnce) and not may_have_written(results[position:]):
                 # Only the rest is resent, because replaying these results could use up the next entry's budget too.
                 results = results[:position]
@@ -159,12 +174,22 @@ def final_results(batch: Batch, answer: NodeReply, unknown: Unknown | None) -> N
                 raise one
             # The refusal of a retry must not make the batch look as if it had no effect.
             raise Unknown(f"the batch may have been partly applied; at least one write was refused ({one})")
-    if unknown is not None:  # A write may have taken effect before the token lost its permission.
+    if unknown is not None:
         results = [
-            undecided(unknown, one) if isinstance(one, Forbidden) and type(operation) is not Get else one
+            final_error(one, unknown) if isinstance(one, VaultError) and type(operation) is not Get else one
             for operation, one in zip(batch.operations, results, strict=False)
         ]
     return NodeReply(results, answer.revision)
+
+
+def final_error(refusal: VaultError, unknown: Unknown) -> VaultError:
+    """Return the error for a write whose retry was refused for good, after the attempt that ended with `unknown`.
+
+    Only a stored result says what became of that attempt. The caller handles an expired session, which proves that the
+    write was not executed unless the attempt was long ago.
+    """
+    is_stored = isinstance(refusal, _STORED) and "extension" not in refusal.about
+    return refusal if is_stored or isinstance(refusal, SessionNotFound | Undecided) else undecided(unknown, refusal)
 
 
 def has_written(results: Sequence[object]) -> bool:

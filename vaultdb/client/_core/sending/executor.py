@@ -1,7 +1,7 @@
 """Executes requests: chooses a node, and retries on others until there is a result. This module does no I/O.
 
 A write is retried under the same WriteId until a node reports its outcome, so it happens at most once. It raises
-`Undecided` only if the timeout expires, or its token or session stops being valid, while the outcome is unknown.
+`Undecided` only if the timeout expires, or a retry is refused for good, while the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from vaultdb.client._core.requests import (
     DeleteRange,
     Get,
     GetMany,
+    HistoryRequest,
     KeepLease,
     KeepSession,
     ListMembers,
@@ -47,6 +48,7 @@ from vaultdb.client._core.sending.batch_retries import (
     Attempts,
     BatchSender,
     TxnSupport,
+    final_error,
     final_results,
     has_written,
     undecided,
@@ -61,7 +63,6 @@ from vaultdb.client._core.steps import SleepStep, Steps, WaitStep, resumable
 from vaultdb.errors import (
     BadRequest,
     Busy,
-    Forbidden,
     Rejected,
     SessionNotFound,
     Unauthorized,
@@ -102,6 +103,7 @@ immediately, so they continue while one node hangs.
 _DISCOVERY_TIMEOUT_S = 0.5
 CLOSE_TIMEOUT_S = 1.0
 _TIMEOUT_S_MIN = 0.001
+_NO_NODES = frozenset[NodeEndpoint]()
 
 
 class _ProcessState:
@@ -336,7 +338,7 @@ class RequestExecutor:
         if started_ns >= budget.deadline_ns:
             raise undecided(unknown) if unknown else Unavailable("the call timed out before the request was sent")
         node_error: VaultError | None = None
-        untrusted: set[NodeEndpoint] = set()
+        untrusted = refusing = _NO_NODES
         budget.node = None
         calls_before, adaptive = self._policy(request, write_id)
         while True:
@@ -353,12 +355,16 @@ class RequestExecutor:
                 node.in_flight.add(budget)
                 answer = yield from self.ports.send(node, request, write_id, early_s or budget.timeout_s(started_ns))
                 if type(request) is Batch:
-                    answer = final_results(request, answer, unknown)
+                    answer = final_results(request, answer, unknown, self.ports.has_new_token)
             except VaultError as error:
                 raise_if_foreign(error)
-                if unknown is not None and write_id is not None and _ignores_earlier_attempts(error):
-                    raise undecided(unknown, error) from error
-                if error.retry_after_s is None and (error.is_answer or unknown is None):
+                is_permanent = error.retry_after_s is None and (error.is_answer or unknown is None)
+                if is_permanent and isinstance(error, Unauthorized) and self.ports.has_new_token():
+                    refusing |= {node}  # A node that lags may not know the new token yet, but a majority does.
+                    is_permanent = 2 * len(refusing) > len(self.nodes.all)
+                if is_permanent:
+                    if unknown and _is_write(request, write_id) and (final := final_error(error, unknown)) is not error:
+                        raise final from error
                     raise
                 waited_ns = now_ns() - started_ns
                 if adaptive is not None and early_s and waited_ns > 0.9 * early_s * clock.NS_PER_S:
@@ -373,12 +379,12 @@ class RequestExecutor:
                     attempts.unknown = unknown
                 node_error = error if error.is_answer else node_error
                 if isinstance(error, Untrusted):
-                    untrusted.add(node)
+                    untrusted |= {node}
                     if len(untrusted) == len(self.nodes.all) and unknown is None:
                         raise
                 pause_s = None if is_final and unknown else budget.backoff_s(_reserve_s(node_error))
                 if pause_s is None:
-                    if unknown is not None and (write_id is not None or is_final):
+                    if unknown is not None and (is_final or _is_write(request, write_id)):
                         raise undecided(unknown, node_error) from None
                     if node_error is not None and not isinstance(node_error, Unknown):
                         raise node_error from None
@@ -442,9 +448,9 @@ class RequestExecutor:
         return self._state
 
 
-def _ignores_earlier_attempts(error: VaultError) -> bool:
-    """Return whether this is a permanent refusal that a node sends without looking up the write's stored result."""
-    return isinstance(error, Unauthorized | Forbidden) or ("extension" in error.about and error.retry_after_s is None)
+def _is_write(request: Request, write_id: WriteId | None) -> bool:
+    """Return whether the program must be told if the request may have taken effect."""
+    return write_id is not None or (type(request) is HistoryRequest and request.method != "GET")
 
 
 def _reserve_s(node_error: VaultError | None) -> float:

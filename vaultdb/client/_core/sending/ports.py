@@ -68,7 +68,7 @@ class PortSelector:
         self, node: NodeEndpoint, request: Request, write_id: WriteId | None, timeout_s: float
     ) -> Steps[NodeReply]:
         """Send a request to the node, and return its reply. Raises the same errors as `Transport.send`."""
-        native = node.native
+        native, port = node.native, node.http
         if native is not None and self._should_try(native, request):
             try:
                 answer: NodeReply = yield SendStep(native, request, write_id, timeout_s)
@@ -80,17 +80,27 @@ class PortSelector:
                 if type(request) is not WatchRequest:
                     raise
             except (Unavailable, Unauthorized) as error:
-                if must_be_native(request) or (error.is_answer and not isinstance(error, Unauthorized)):
+                if error.is_answer and not isinstance(error, Unauthorized):
                     raise
-                native.failed(self._now_ns())
-        sent_token = self._login.token
-        try:
-            answer = yield SendStep(node.http, request, write_id, timeout_s)
-        except Unauthorized:
-            if not self._login.is_replaced(sent_token):
-                raise
-            answer = yield SendStep(node.http, request, write_id, timeout_s)
-        return answer
+                if not must_be_native(request):
+                    native.failed(self._now_ns())
+                elif self.has_new_token():
+                    port = native  # The transport has closed the connections that use the old token.
+                else:
+                    raise
+        while True:
+            sent_token = self._login.token
+            try:
+                answer = yield SendStep(port, request, write_id, timeout_s)
+                return answer
+            except Unauthorized:
+                if not self._login.is_replaced(sent_token):
+                    raise
+
+    def has_new_token(self) -> bool:
+        """Return whether the client's token has ever been replaced, after reading its file again."""
+        self._login.reload()
+        return self._login.has_changed
 
     def _should_try(self, native: NodePort, request: Request) -> bool:
         if type(request) is WatchRequest:  # a watch opens its own connection, so try only a port that is known to work
