@@ -195,8 +195,14 @@ def listen_at(address: SocketAddress, backlog: int | None, options: Sequence[Soc
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     """Connect to the first address of `host` that accepts. Raises OSError."""
+    return connect_to_any([host], port, timeout_s)
+
+
+def connect_to_any(names: Sequence[str], port: int, timeout_s: float) -> socket.socket:
+    """Connect to the first address of these hosts that accepts. Raises OSError."""
+    found = [one for host in names for one in socket.getaddrinfo(checked_name(host), port, 0, socket.SOCK_STREAM)]
     errors = []
-    for family, kind, protocol, _, address in socket.getaddrinfo(checked_name(host), port, 0, socket.SOCK_STREAM):
+    for family, kind, protocol, _, address in found:
         try:
             with ExitStack() as on_failure:
                 sock = on_failure.enter_context(socket.socket(family, kind, protocol))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
@@ -22,11 +21,11 @@ from vaultdb.client._core.requests import (
     WriteId,
 )
 from vaultdb.client._core.runtime import forks
-from vaultdb.client._core.runtime.event_loops import LoopLocal, fail, start
+from vaultdb.client._core.runtime.event_loops import LoopEvent, LoopLocal, fail, start
 from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.steps import Steps, run_async
-from vaultdb.client._transport import in_memory
+from vaultdb.client._transport import in_memory, resolver
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
 from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
@@ -70,8 +69,9 @@ class AsyncConnection(asyncio.Protocol):
         self._unread_bytes = 0
         self.streamed_bytes = 0
 
-    async def open(self, trust: Trust | None, deadline: float) -> Self:
-        """Connect, and wait for the node's reply to the greeting. `deadline` is a time on the loop's clock.
+    async def open(self, trust: Trust | None, deadline: float, addresses: Sequence[str] = ()) -> Self:
+        """Connect, and wait for the node's reply to the greeting. `deadline` is a time on the loop's clock. Without
+        `addresses`, the node's name is resolved here.
 
         Raises Unavailable, or NotNative if the port belongs to another cluster.
         """
@@ -83,7 +83,7 @@ class AsyncConnection(asyncio.Protocol):
                 return self
             context = None if trust is None else trust.context()
             async with asyncio.timeout_at(deadline):
-                await self._connect(context)
+                await self._connect(context, addresses)
         except OSError as error:  # includes TimeoutError
             raise not_reached(node.name, error) from error
         if self.wire.greeting:
@@ -91,14 +91,13 @@ class AsyncConnection(asyncio.Protocol):
             self._is_streaming = False
         return self
 
-    async def _connect(self, context: ssl.SSLContext | None) -> None:
+    async def _connect(self, context: ssl.SSLContext | None, addresses: Sequence[str]) -> None:
         """Try each address like `hosts.connect`. asyncio would merge their errors into one that has no errno."""
         loop, node, port = asyncio.get_running_loop(), self._port.node, self._port.number
-        addresses, errors = [node.dns_name], []
-        if not hosts.is_address(node.dns_name):
-            found = await loop.getaddrinfo(hosts.checked_name(node.dns_name), port, type=socket.SOCK_STREAM)
-            addresses = [f"{one[0]}%{one[-1]!s}" if any(one[3:]) else str(one[0]) for *_, one in found]  # IPv6 zones
-        for address in addresses:
+        errors = []
+        if not addresses and not hosts.is_address(node.dns_name):
+            addresses = await loop.run_in_executor(None, resolver.addresses_of, node.dns_name)
+        for address in addresses or [node.dns_name]:
             try:
                 self._transport, _ = await loop.create_connection(
                     lambda: self, address, port, ssl=context, server_hostname=None if context is None else node.host
@@ -362,7 +361,9 @@ class AsyncConnectionPool:
 
     async def _connect(self, port: NodePort, deadline: float) -> AsyncConnection:
         """Open a new connection. Raises the same errors as `AsyncConnection.open`."""
-        return await AsyncConnection(port, wire_of(port, self._login)).open(self._trust, deadline)
+        lookup = resolver.resolve(port.node, deadline - asyncio.get_running_loop().time(), LoopEvent)
+        addresses = await run_async(lookup, self)
+        return await AsyncConnection(port, wire_of(port, self._login)).open(self._trust, deadline, addresses)
 
     # Redis protocol ports.
 

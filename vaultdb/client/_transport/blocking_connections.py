@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WatchRequest, WriteId
 from vaultdb.client._core.runtime import forks
-from vaultdb.client._core.runtime.threads import start_thread
+from vaultdb.client._core.runtime.threads import ThreadEvent, start_thread
 from vaultdb.client._core.sending.nodes import NodePort
 from vaultdb.client._core.sending.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.steps import Steps, run
-from vaultdb.client._transport import in_memory
+from vaultdb.client._transport import in_memory, resolver
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
 from vaultdb.errors import Compacted, Unauthorized, Unavailable, Unknown, VaultError
@@ -46,16 +46,18 @@ class ReadTimeout(Unknown):
 class BlockingConnection:
     """A blocking connection to one port of a node, used for one request at a time or for one watch."""
 
-    def __init__(self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float) -> None:
+    def __init__(
+        self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float, addresses: Sequence[str] = ()
+    ) -> None:
         """Connect, and wait for the node's reply to the greeting. Raises Unavailable, or NotNative if the port belongs
-        to another cluster.
+        to another cluster. Without `addresses`, the node's name is resolved here, with no time limit.
         """
-        self.sock = _open_socket(port, trust, timeout_s)
+        self.sock = _open_socket(port, trust, timeout_s, addresses)
         self.wire = wire
         self.received_bytes = 0
         self._is_readable = _readable_check(self.sock)
         self._name = port.node.name
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self._process = forks.process()
         if wire.greeting:
             self.handshake(wire.greeting, wire.is_greeted, timeout_s)
@@ -92,7 +94,7 @@ class BlockingConnection:
 
     def _send(self, data: bytes, timeout_s: float) -> None:
         try:
-            if timeout_s != self._timeout_s:
+            if timeout_s != self.timeout_s:
                 self._set_timeout(timeout_s)
             self.sock.sendall(data)
         except OSError as error:
@@ -103,7 +105,7 @@ class BlockingConnection:
         Unknown.
         """
         try:
-            if timeout_s is not None and timeout_s != self._timeout_s:
+            if timeout_s is not None and timeout_s != self.timeout_s:
                 self._set_timeout(timeout_s)
             data = self.sock.recv(RECEIVE_BYTES)
         except TimeoutError as error:
@@ -128,7 +130,7 @@ class BlockingConnection:
     def _set_timeout(self, timeout_s: float) -> None:
         """Set the socket's timeout, and remember it so that calls with the same timeout can skip the system call."""
         self.sock.settimeout(max(timeout_s, _TIMEOUT_S_MIN))
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
 
     def is_usable(self) -> bool:
         """Return whether this idle connection is still open."""
@@ -155,14 +157,14 @@ class BlockingConnection:
             raise_if_foreign(error)
 
 
-def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socket.socket:
+def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float, addresses: Sequence[str]) -> socket.socket:
     """Connect a socket to the port. `trust` is None if the port does not use TLS. Raises Unavailable."""
     node = port.node
     try:
         if (local_socket := in_memory.connect(node.host)) is not None:
             local_socket.settimeout(timeout_s)
             return local_socket
-        sock = hosts.connect(node.dns_name, port.number, timeout_s)
+        sock = hosts.connect_to_any(addresses or [node.dns_name], port.number, timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock if trust is None else trust.context().wrap_socket(sock, server_hostname=node.host)
     except OSError as error:
@@ -207,6 +209,7 @@ class BlockingConnectionPool:
                 self._connect_in_background(port)
                 raise NotConnected(f"all connections to {port.node.name} are in use")
             connection = self._connect(port, timeout_s)
+            timeout_s = connection.timeout_s
         wire = connection.wire
         try:
             reply = connection.request(wire.encoded(request, write_id), timeout_s)
@@ -227,8 +230,13 @@ class BlockingConnectionPool:
             raise
 
     def _connect(self, port: NodePort, timeout_s: float) -> BlockingConnection:
-        """Open a new connection. Raises the same errors as BlockingConnection."""
-        return BlockingConnection(port, wire_of(port, self._login), self._trust, timeout_s)
+        """Open a new connection, whose `timeout_s` is what the lookup of the name has left. Raises the same errors as
+        BlockingConnection.
+        """
+        deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
+        addresses = run(resolver.resolve(port.node, timeout_s, ThreadEvent), self)
+        timeout_s = max(seconds_until(deadline_ns), _TIMEOUT_S_MIN)
+        return BlockingConnection(port, wire_of(port, self._login), self._trust, timeout_s, addresses)
 
     def _connect_in_background(self, port: NodePort) -> None:
         """Open a connection for later calls in a background thread, unless the port is backing off or one is being
@@ -272,7 +280,7 @@ class BlockingConnectionPool:
 
     def _watch(self, port: NodePort, watch: WatchRequest, timeout_s: float) -> BlockingConnection:
         connection = self._connect(port, timeout_s)
-        connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, timeout_s)
+        connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, connection.timeout_s)
         return connection
 
     def receive(self, stream: BlockingConnection, timeout_s: float) -> Sequence[RawEvent]:
