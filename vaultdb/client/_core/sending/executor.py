@@ -356,8 +356,15 @@ class RequestExecutor:
                 answer = yield from self.ports.send(node, request, write_id, early_s or budget.timeout_s(started_ns))
                 if type(request) is Batch:
                     answer = final_results(request, answer, unknown, self.ports.has_new_token)
+            except GeneratorExit:  # The call was cancelled or interrupted.
+                usual_s = ATTEMPT_TIMEOUT_S_MIN * (1.0 if adaptive is None else adaptive.share)
+                if node.abandoned(started_ns, now_ns()) > usual_s * clock.NS_PER_S:
+                    self._avoid(node, request, int(ATTEMPT_TIMEOUT_S_MIN * clock.NS_PER_S))
+                raise
             except VaultError as error:
                 raise_if_foreign(error)
+                if error.is_answer:
+                    node.answered_ns = now_ns()
                 is_permanent = error.retry_after_s is None and (error.is_answer or unknown is None)
                 if is_permanent and isinstance(error, Unauthorized) and self.ports.has_new_token():
                     refusing |= {node}  # A node that lags may not know the new token yet, but a majority does.
@@ -370,10 +377,7 @@ class RequestExecutor:
                 if adaptive is not None and early_s and waited_ns > 0.9 * early_s * clock.NS_PER_S:
                     adaptive.retries -= 1  # The node is avoided for as long as after a full timeout.
                     waited_ns = int(ATTEMPT_TIMEOUT_S_MIN * clock.NS_PER_S)
-                self.nodes.failed(node, now_ns(), now_ns() - waited_ns)
-                router.failed(node, request)
-                if node.rank < 0:
-                    self._next_discovery_ns = 0
+                self._avoid(node, request, waited_ns)
                 unknown = error if isinstance(error, Unknown) else unknown
                 if attempts is not None:
                     attempts.unknown = unknown
@@ -394,8 +398,9 @@ class RequestExecutor:
                 budget.log_retry(node_error or error)
             else:
                 node.backoff_ms = node.retry_at_ns = 0
+                node.answered_ns = now_ns()
                 if adaptive is not None:
-                    adaptive.answered(now_ns() - started_ns)
+                    adaptive.answered(node.answered_ns - started_ns)
                 router.answered(node, request, started_ns)
                 if answer.revision > self.revision:
                     self._observe_revision(answer.revision)
@@ -404,6 +409,14 @@ class RequestExecutor:
                 node.in_flight.discard(budget)
             yield from resumable(SleepStep(pause_s))
             started_ns = now_ns()
+
+    def _avoid(self, node: NodeEndpoint, request: Request, waited_ns: int) -> None:
+        """Prefer other nodes for a while, because this one has failed to execute a request within `waited_ns`."""
+        now_ns = self.now_ns()
+        self.nodes.failed(node, now_ns, now_ns - waited_ns)
+        self._state.read_router.failed(node, request)
+        if node.rank < 0:
+            self._next_discovery_ns = 0
 
     def _policy(self, request: Any, write_id: WriteId | None) -> tuple[int, AdaptiveTimeout | None]:
         """Return how many calls may be in flight at the preferred node before this request is sent to the next one,

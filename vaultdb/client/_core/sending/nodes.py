@@ -66,7 +66,10 @@ class NodeEndpoint:
     each call that waits for the node. Nodes with a lower `rank` are preferred; the leader has -1.
     """
 
-    __slots__ = ("backoff_ms", "dns_name", "host", "http", "in_flight", "name", "native", "port", "rank", "retry_at_ns")
+    __slots__ = (
+        "_abandoned_ns", "_silent_ns", "answered_ns", "backoff_ms", "dns_name", "host", "http", "in_flight", "name",
+        "native", "port", "rank", "retry_at_ns",
+    )  # fmt: skip
 
     def __init__(self, host: str, port: int, rank: int) -> None:
         self.dns_name = host
@@ -83,9 +86,19 @@ class NodeEndpoint:
         self.in_flight: set[object] = set()
         self.backoff_ms = 0
         self.retry_at_ns = 0
+        self.answered_ns = self._abandoned_ns = self._silent_ns = 0
 
     def __repr__(self) -> str:
         return self.name
+
+    def abandoned(self, started_ns: int, now_ns: int) -> int:
+        """Record that a caller has stopped waiting, and return for how long such callers have waited since the node's
+        last answer. Time in which several waited counts once, and time in which none waited does not count.
+        """
+        earlier_ns = self._silent_ns if self._abandoned_ns > self.answered_ns else 0
+        silent_ns = earlier_ns + now_ns - max(started_ns, self.answered_ns, self._abandoned_ns)
+        self._silent_ns, self._abandoned_ns = silent_ns, now_ns
+        return silent_ns
 
     @property
     def is_open(self) -> bool:
