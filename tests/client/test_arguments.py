@@ -84,6 +84,7 @@ def ordinary_arguments(folder, revision):
         **dict.fromkeys(["then", "otherwise"], Key(key).delete()),
         **dict.fromkeys(["cacert", "cert", "token"], ""),
         "token_file": None,
+        "tracing": False,
         "prefix": f"{folder}t/",
         "start": f"{folder}t/{2:020}",
         "end": f"{folder}t/{3:020}",

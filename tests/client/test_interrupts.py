@@ -18,6 +18,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
 
 import vaultdb.client
 from tests.client.interrupts import scenarios
@@ -29,6 +30,7 @@ from vaultdb import AsyncClient, Client
 from vaultdb.client import BYTES, JSON, Lease
 from vaultdb.client._core.reading import ranges
 from vaultdb.client._core.revisions import history
+from vaultdb.client._core.runtime.tracing import Observer
 from vaultdb.client._core.sending import executor
 from vaultdb.errors import BadRequest, Conflict, Undecided, VaultError
 
@@ -282,6 +284,16 @@ def test_every_public_operation_has_a_scenario():
 @pytest.mark.parametrize(("scenario", "kind", "fault"), CASES)
 def test_a_sample_of_the_points(sweep, request, scenario, kind, fault):
     sweep(scenario, kind, fault, random.Random(request.node.name).random() < 0.25, is_complete=False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("scenario", "kind", "fault"), [one for one in CASES if one.id.endswith((".put", ".transact", ".lock", "shared"))]
+)
+def test_a_sample_of_the_points_with_tracing(sweep, monkeypatch, scenario, kind, fault):
+    provider = TracerProvider(shutdown_on_exit=False)
+    monkeypatch.setattr(Observer, "__init__", lambda observer: observer.start_tracing(provider))
+    sweep(scenario, kind, fault, False, is_complete=False)
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal
+from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
@@ -85,6 +86,11 @@ class AsyncClient(BaseClient[V]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    def _call(self, steps: Steps[T], name: str) -> Awaitable[T]:
+        """Execute a call like `_run`, in a span with this name if the client is tracing."""
+        observer = self._calls.executor.observer
+        return self._run(observer.call(name, steps) if observer.is_tracing else steps)
+
     async def _run(self, steps: Steps[T]) -> T:
         """Execute a call that is not part of a transaction function."""
         scopes.warn_if_inside(self._calls.executor)
@@ -129,7 +135,7 @@ class AsyncClient(BaseClient[V]):
 
     async def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
         """Read a whole range at one revision."""
-        return await self._run(self._calls.snapshot(range_of(prefix, start, end)))
+        return await self._call(self._calls.snapshot(range_of(prefix, start, end)), "snapshot")
 
     def watch(
         self,
@@ -167,7 +173,7 @@ class AsyncClient(BaseClient[V]):
         """
         on_change = callbacks.for_async("on_change", on_change)
         copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, self._current)
-        await self._run(copy.start(max_staleness_s))
+        await self._call(copy.start(max_staleness_s), "mirror")
         tasks = [event_loops.start(self._execute(steps), name) for name, steps in copy.background_work().items()]
         tasks[0].add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
 
@@ -194,7 +200,7 @@ class AsyncClient(BaseClient[V]):
 
     async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """Return the retained changes of a key, newest first."""
-        return await self._run(HistoryCalls(self._calls, read).history(key, limit))
+        return await self._call(HistoryCalls(self._calls, read).history(key, limit), "history")
 
     def changes(
         self,
@@ -225,11 +231,11 @@ class AsyncClient(BaseClient[V]):
         to the current revision.
         """
         span = range_of(prefix, start, end)
-        return await self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
+        return await self._call(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision), "diff")
 
     async def preview_revert(self, prefix: str, *, to: Moment) -> RevertPreview[V]:
         """Return what `revert` would change, including the keys that had a ttl or a lease and would lose it."""
-        return await self._run(revert.preview(self._calls, prefix, to))
+        return await self._call(revert.preview(self._calls, prefix, to), "preview_revert")
 
     @starts_when_called
     async def revert(self, prefix: str | RevertPreview[Any], *, to: Moment | None = None) -> int | None:
@@ -237,27 +243,27 @@ class AsyncClient(BaseClient[V]):
         Return the new revision, or None if no key differs.
         """
         await until_awaited()
-        return await self._run(revert.revert(self._calls, prefix, to))
+        return await self._call(revert.revert(self._calls, prefix, to), "revert")
 
     # Retention of history.
 
     async def retention(self) -> list[RetentionRule]:
         """Return the rules that decide how much history is kept."""
-        return await self._run(retention.rules(self._calls))
+        return await self._call(retention.rules(self._calls), "retention")
 
     async def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
         """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
         changes, and `count` their number per key. Without either, all are kept.
         """
-        await self._run(retention.set_rule(self._calls, prefix, age_s, count))
+        await self._call(retention.set_rule(self._calls, prefix, age_s, count), "set_retention")
 
     async def remove_retention(self, prefix: str) -> None:
         """Remove the rule for `prefix`. Raises NotFound if there is none."""
-        await self._run(retention.remove_rule(self._calls, prefix))
+        await self._call(retention.remove_rule(self._calls, prefix), "remove_retention")
 
     async def purge(self, key: str) -> None:
         """Erase all earlier values of a key from its history. The current value stays."""
-        await self._run(retention.purge(self._calls, key))
+        await self._call(retention.purge(self._calls, key), "purge")
 
     # Space.
 
@@ -267,13 +273,13 @@ class AsyncClient(BaseClient[V]):
         """Count the keys under `prefix` and their bytes, and list the `limit` largest folders and keys directly below
         it. A folder consists of the keys that are equal up to the next `separator`.
         """
-        return await self._run(read_usage(self._calls, prefix, separator, limit, read))
+        return await self._call(read_usage(self._calls, prefix, separator, limit, read), "usage")
 
     async def disk_usage(self) -> DiskUsage:
         """Return the disk usage of whichever node answers, broken down by kind of data. The token needs the "metrics"
         permission.
         """
-        return await self._run(read_disk_usage(self._calls))
+        return await self._call(read_disk_usage(self._calls), "disk_usage")
 
     # Writing.
 
@@ -292,7 +298,7 @@ class AsyncClient(BaseClient[V]):
         """Set all keys or none, and return their common revision."""
         steps = self._calls.put_many(values, ttl_s, lease)
         await until_awaited()
-        return await self._run(steps)
+        return await self._call(steps, "put_many")
 
     @starts_when_called
     async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
@@ -307,7 +313,7 @@ class AsyncClient(BaseClient[V]):
     ) -> int:
         """Delete a range, and return the number of keys deleted."""
         await until_awaited()
-        return await self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
+        return await self._call(self._calls.delete_range(range_of(prefix, start, end), everything), "delete_range")
 
     @overload
     async def increment(  # type: ignore[overload-overlap]
@@ -344,7 +350,7 @@ class AsyncClient(BaseClient[V]):
         """Atomically execute `then` if every comparison holds, and `otherwise` if not."""
         steps = self._calls.txn(compare, then, otherwise, once)
         await until_awaited()
-        return await self._run(steps)
+        return await self._call(steps, "txn")
 
     @overload
     async def transact(
@@ -396,7 +402,7 @@ class AsyncClient(BaseClient[V]):
         """Return the number of the last entry that `append` added under `prefix`, even if it has been deleted, or 0 if
         nothing was ever appended.
         """
-        return (await self._run(self._calls.last_number(prefix)))[0]
+        return (await self._call(self._calls.last_number(prefix), "last_number"))[0]
 
     def consume(
         self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
@@ -412,11 +418,11 @@ class AsyncClient(BaseClient[V]):
         """Return the position and the lag of each consumer of the tape (a sequence of numbered keys) under `prefix`, or
         of all tapes.
         """
-        return await self._run(list_consumers(self._calls, prefix))
+        return await self._call(list_consumers(self._calls, prefix), "consumers")
 
     async def trim(self, prefix: str, *, through: Through = None, force: bool = False) -> int:
         """Delete the entries of a tape that all its consumers have committed, and return how many were deleted."""
-        return await self._run(trim(self._calls, prefix, through, force))
+        return await self._call(trim(self._calls, prefix, through, force), "trim")
 
     # Leases, locks and elections.
 
@@ -424,13 +430,13 @@ class AsyncClient(BaseClient[V]):
     @asynccontextmanager
     async def batch(self) -> AsyncIterator[BatchBuilder[V]]:
         """Collect operations, and send them together at the end of the `with`. Each succeeds or fails independently."""
-        operations = BatchBuilder(self._calls, self._run)
+        operations = BatchBuilder(self._calls, partial(self._call, name="batch"))
         try:
             yield operations
         except BaseException as error:
             await self._run(operations._leave(error))
             raise
-        await self._run(operations._leave(None))
+        await self._call(operations._leave(None), "batch")
 
     @entered_once
     @asynccontextmanager
@@ -441,7 +447,7 @@ class AsyncClient(BaseClient[V]):
         it, but waits for it for up to `ttl_s` unless the task is cancelled.
         """
         lease = self._new_lease(Lease, ttl_s, callbacks.for_async("on_lost", on_lost))
-        async with self._keep_alive(lease, lease._acquire(self._calls)):
+        async with self._keep_alive(lease, lease._acquire(self._calls), "lease"):
             yield lease
 
     @entered_once
@@ -458,7 +464,7 @@ class AsyncClient(BaseClient[V]):
         """Acquire an exclusive lock for the duration of the `with`. Raises Taken if it is not free within `wait_s`."""
         lock = self._new_lease(Lock, ttl_s, callbacks.for_async("on_lost", on_lost))
         steps = acquire_lock(lock, self._calls, name, owner or whoami(), wait_s, self._current)
-        async with self._keep_alive(lock, steps):
+        async with self._keep_alive(lock, steps, "lock"):
             yield lock
 
     @entered_once
@@ -475,14 +481,14 @@ class AsyncClient(BaseClient[V]):
         """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
         lock = self._new_lease(Lock, ttl_s, callbacks.for_async("on_lost", on_lost))
         steps = acquire_lock(lock, self._calls, f"election/{formatted(name)}", candidate, wait_s, self._current)
-        async with self._keep_alive(lock, steps):
+        async with self._keep_alive(lock, steps, "elect"):
             yield lock
 
     @asynccontextmanager
-    async def _keep_alive(self, lease: Lease, acquisition: Steps[None]) -> AsyncIterator[None]:
+    async def _keep_alive(self, lease: Lease, acquisition: Steps[None], name: str) -> AsyncIterator[None]:
         """Acquire a lease, and renew it until the end of the `with`."""
         try:
-            await self._run(acquisition)
+            await self._call(acquisition, name)
             keeper = event_loops.start(self._execute(lease._keep_renewing()), f"vaultdb keeps {lease}")
             ending: BaseException | None = None
             try:
@@ -493,7 +499,7 @@ class AsyncClient(BaseClient[V]):
             finally:
                 if not lease._is_lost:
                     keeper.cancel()
-                    await self._execute(lease._leave(ending))
+                    await self._execute(self._calls.executor.observer.call("release", lease._leave(ending)))
                 elif not is_interrupted(ending):  # `on_lost` may have cancelled this task, and now be waiting for it.
                     await asyncio.wait([keeper], timeout=lease.ttl_s)
         except BaseException as error:
@@ -502,7 +508,7 @@ class AsyncClient(BaseClient[V]):
 
     async def _release(self, lease: Lease, steps: Steps[None]) -> None:
         try:
-            await self._run(steps)
+            await self._call(steps, "release")
         except BaseException as error:
             lease._abandon(error)
             raise
@@ -523,11 +529,11 @@ class AsyncHistoricalView(Generic[V]):
 
     async def entry(self, key: str) -> Entry[V]:
         """Return the value of a key together with its revision."""
-        return await self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
+        return await self._client._call(HistoryCalls(self._client._calls).entry(key, self._moment), "entry")
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Return the values of those keys that existed, all at one revision. This takes one request per key."""
-        return await self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
+        return await self._client._call(HistoryCalls(self._client._calls).values(keys, self._moment), "get_many")
 
     def scan(
         self,
@@ -555,7 +561,7 @@ class AsyncScanIterator(BaseScanIterator[V]):
         while not self._rows:
             if self._pages.is_exhausted:
                 raise StopAsyncIteration
-            await self._client._run(self._fetch())
+            await self._client._call(self._fetch(), "scan")
         return take_first(self._rows, self._decode)
 
 
@@ -572,7 +578,7 @@ class AsyncWatchIterator(BaseWatchIterator[V]):
         return self._next(StopAsyncIteration)
 
     async def __aenter__(self) -> Self:
-        await self._client._run(self._watcher.open())
+        await self._client._call(self._watcher.open(), "watch")
         return self
 
     async def __aexit__(self, *_: object) -> None:

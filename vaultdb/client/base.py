@@ -7,16 +7,17 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
-from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
+from vaultdb.client._core.requests import GetMany, RawEvent, Read, SingleRequest
 from vaultdb.client._core.runtime.background import BackgroundRunner
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.sending.executor import RequestExecutor
-from vaultdb.client._core.steps import Steps
+from vaultdb.client._core.steps import Steps, WaitStep
 from vaultdb.client._core.transactions import scopes
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client._unclosed import SessionOwner
@@ -52,6 +53,7 @@ class BaseClient(Generic[V]):
 
     _Pool: Any
     _Batcher: Any
+    _execute: Any
     _current: Callable[[], object]
     """Returns the current thread or task."""
 
@@ -67,6 +69,7 @@ class BaseClient(Generic[V]):
         cacert: str | None = None,
         cert: CertFiles | None = None,
         joint_puts: bool = False,
+        tracing: object = False,
     ) -> None:
         """Create a client. Nothing is sent until the first call.
 
@@ -83,23 +86,28 @@ class BaseClient(Generic[V]):
         client certificate: one file that also contains the key, or a pair of files. The default is VAULTDB_CERT.
 
         With `joint_puts`, concurrent plain puts may be merged into one transaction, with one revision and one watch
-        event. That is several times faster.
+        event. That is several times faster. `tracing` is True or an OpenTelemetry TracerProvider.
         """
         login = token if isinstance(token, TokenSource) else TokenSource(token, file=token_file)
         connection_args = (*nodes_or_default(nodes, cacert, cert), login, joint_puts)
         self.__setstate__((connection_args, (codec, read, timeout_s)))
+        if tracing:
+            self._calls.executor.observer.start_tracing(tracing)
         if nodes is None:
             _default_clients[id(self)] = self
 
-    def __getstate__(self) -> tuple[Any, Any]:
+    def __getstate__(self) -> tuple[Any, ...]:
         calls = self._calls
-        return self._connection_args, (calls.codec, calls.read_level, calls.timeout_s)
+        state = self._connection_args, (calls.codec, calls.read_level, calls.timeout_s)
+        return (*state, True) if calls.executor.observer.is_tracing else state  # A provider cannot be pickled.
 
-    def __setstate__(self, state: tuple[Any, Any]) -> None:
-        self._connection_args, options = state
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        self._connection_args, options, *tracing = state
         addresses, trust, login, joint_puts = self._connection_args
         self._session_owner = SessionOwner(addresses, trust, login)
         executor = self._session_owner.executor
+        if tracing:
+            executor.observer.start_tracing(True)
         self._calls: ClientCalls[V] = ClientCalls(executor, *options)
         self._transport = self._Pool(trust, login)
         self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)
@@ -128,8 +136,14 @@ class BaseClient(Generic[V]):
         """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
         awaitable.
         """
-        scopes.warn_if_inside(self._calls.executor)
+        scopes.warn_if_inside(executor := self._calls.executor)
+        if executor.observer.is_tracing:
+            name = "get" if type(request) is GetMany else type(request).__name__.lower()
+            return self._execute(executor.observer.call(name, self._submission(request)))
         return self._batcher.submit(request, self._calls.timeout_s)
+
+    def _submission(self, request: SingleRequest) -> Steps[Any]:
+        return (yield WaitStep(partial(self._batcher.submit, request), self._calls.timeout_s))
 
 
 @contextmanager
@@ -141,11 +155,12 @@ def redirect_default_clients(address: str) -> Iterator[None]:
     replacements: dict[RequestExecutor, BaseClient[Any]] = {}
     try:
         for client in _default_clients.copy().values():
-            (_, _, *others), options = BaseClient.__getstate__(client)
+            (_, _, *others), options, *_ = BaseClient.__getstate__(client)
             executor = client._calls.executor
             if executor not in replacements:  # Clients from `using` keep sharing the order of their writes.
                 replacements[executor] = object.__new__(type(client))
                 replacements[executor].__setstate__(((*nodes_or_default(address), *others), options))
+                vars(replacements[executor]._calls.executor.observer).update(vars(executor.observer))
             attributes = vars(replacements[executor]._with_options(*options))
             originals.append((client, {name: getattr(client, name) for name in attributes}))
             vars(client).update(attributes)

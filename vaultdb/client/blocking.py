@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
+from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
@@ -89,6 +90,11 @@ class Client(BaseClient[V]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _call(self, steps: Steps[T], name: str) -> T:
+        """Execute a call like `_run`, in a span with this name if the client is tracing."""
+        observer = self._calls.executor.observer
+        return self._run(observer.call(name, steps) if observer.is_tracing else steps)
+
     def _run(self, steps: Steps[T]) -> T:
         """Execute a call that is not part of a transaction function."""
         scopes.warn_if_inside(self._calls.executor)
@@ -140,7 +146,7 @@ class Client(BaseClient[V]):
 
     def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
         """Read a whole range at one revision."""
-        return self._run(self._calls.snapshot(range_of(prefix, start, end)))
+        return self._call(self._calls.snapshot(range_of(prefix, start, end)), "snapshot")
 
     def watch(
         self,
@@ -161,7 +167,7 @@ class Client(BaseClient[V]):
         A node also counts as failed if it lags or is silent for a second.
         """
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
-        self._run(watcher.open())
+        self._call(watcher.open(), "watch")
         return WatchIterator(self, watcher)
 
     def mirror(
@@ -184,7 +190,7 @@ class Client(BaseClient[V]):
         if the client has its address, because the leader applies each write first.
         """
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
-        self._run(copy.start(max_staleness_s))
+        self._call(copy.start(max_staleness_s), "mirror")
         runners = [BackgroundRunner(steps, self._transport, name) for name, steps in copy.background_work().items()]
 
         def stop() -> None:
@@ -211,7 +217,7 @@ class Client(BaseClient[V]):
 
     def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """Return the retained changes of a key, newest first."""
-        return self._run(HistoryCalls(self._calls, read).history(key, limit))
+        return self._call(HistoryCalls(self._calls, read).history(key, limit), "history")
 
     def changes(
         self,
@@ -246,11 +252,11 @@ class Client(BaseClient[V]):
         to the current revision.
         """
         span = range_of(prefix, start, end)
-        return self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
+        return self._call(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision), "diff")
 
     def preview_revert(self, prefix: str, *, to: Moment) -> RevertPreview[V]:
         """Return what `revert` would change, including the keys that had a ttl or a lease and would lose it."""
-        return self._run(revert.preview(self._calls, prefix, to))
+        return self._call(revert.preview(self._calls, prefix, to), "preview_revert")
 
     def revert(self, prefix: str | RevertPreview[Any], *, to: Moment | None = None) -> int | None:
         """Atomically restore the keys that begin with `prefix` to an earlier revision or time, or execute a preview.
@@ -259,27 +265,27 @@ class Client(BaseClient[V]):
         Restored keys never expire. Raises Compacted if an old value is no longer kept, Conflict if a key has a ttl or a
         lease now, and PreconditionFailed if a key has changed since it was compared.
         """
-        return self._run(revert.revert(self._calls, prefix, to))
+        return self._call(revert.revert(self._calls, prefix, to), "revert")
 
     # Retention of history.
 
     def retention(self) -> list[RetentionRule]:
         """Return the rules that decide how much history is kept."""
-        return self._run(retention.rules(self._calls))
+        return self._call(retention.rules(self._calls), "retention")
 
     def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
         """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
         changes, and `count` their number per key. Without either, all are kept.
         """
-        self._run(retention.set_rule(self._calls, prefix, age_s, count))
+        self._call(retention.set_rule(self._calls, prefix, age_s, count), "set_retention")
 
     def remove_retention(self, prefix: str) -> None:
         """Remove the rule for `prefix`. Raises NotFound if there is none."""
-        self._run(retention.remove_rule(self._calls, prefix))
+        self._call(retention.remove_rule(self._calls, prefix), "remove_retention")
 
     def purge(self, key: str) -> None:
         """Erase all earlier values of a key from its history. The current value stays."""
-        self._run(retention.purge(self._calls, key))
+        self._call(retention.purge(self._calls, key), "purge")
 
     # Space.
 
@@ -287,13 +293,13 @@ class Client(BaseClient[V]):
         """Count the keys under `prefix` and their bytes, and list the `limit` largest folders and keys directly below
         it. A folder consists of the keys that are equal up to the next `separator`.
         """
-        return self._run(read_usage(self._calls, prefix, separator, limit, read))
+        return self._call(read_usage(self._calls, prefix, separator, limit, read), "usage")
 
     def disk_usage(self) -> DiskUsage:
         """Return the disk usage of whichever node answers, broken down by kind of data. The token needs the "metrics"
         permission.
         """
-        return self._run(read_disk_usage(self._calls))
+        return self._call(read_disk_usage(self._calls), "disk_usage")
 
     # Writing.
 
@@ -311,7 +317,7 @@ class Client(BaseClient[V]):
 
     def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
         """Set all keys atomically, and return the revision."""
-        return self._run(self._calls.put_many(values, ttl_s, lease))
+        return self._call(self._calls.put_many(values, ttl_s, lease), "put_many")
 
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Delete a key, and return whether it existed. `if_revision` works as for `put`."""
@@ -324,7 +330,7 @@ class Client(BaseClient[V]):
         """Delete a range, and return the number of keys deleted. Up to 10,000 keys are deleted per revision. Deleting
         all keys of the cluster requires `everything=True`. Raises Incomplete if it fails after deleting some keys.
         """
-        return self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
+        return self._call(self._calls.delete_range(range_of(prefix, start, end), everything), "delete_range")
 
     @overload
     def increment(  # type: ignore[overload-overlap]
@@ -362,7 +368,7 @@ class Client(BaseClient[V]):
         The values that the transaction reads may total 64 KiB. With `once=False` the limit is 4 MiB, but the
         transaction is then not retried if it may have happened.
         """
-        return self._run(self._calls.txn(compare, then, otherwise, once))
+        return self._call(self._calls.txn(compare, then, otherwise, once), "txn")
 
     def transact(
         self, function: Callable[Concatenate[Transaction[V], P], T], /, *args: P.args, **kwargs: P.kwargs
@@ -413,7 +419,7 @@ class Client(BaseClient[V]):
         """Return the number of the last entry that `append` added under `prefix`, even if it has been deleted, or 0 if
         nothing was ever appended.
         """
-        return self._run(self._calls.last_number(prefix))[0]
+        return self._call(self._calls.last_number(prefix), "last_number")[0]
 
     def consume(
         self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
@@ -431,7 +437,7 @@ class Client(BaseClient[V]):
         """Return the position and the lag of each consumer of the tape (a sequence of numbered keys) under `prefix`, or
         of all tapes.
         """
-        return self._run(list_consumers(self._calls, prefix))
+        return self._call(list_consumers(self._calls, prefix), "consumers")
 
     def trim(self, prefix: str, *, through: Through = None, force: bool = False) -> int:
         """Delete the entries of a tape that all its consumers have committed, and return how many were deleted. The
@@ -440,7 +446,7 @@ class Client(BaseClient[V]):
         With `force`, all entries up to and including `through` are deleted, regardless of consumers. Up to 1,000
         entries are deleted per revision. Raises Incomplete if it fails after deleting some.
         """
-        return self._run(trim(self._calls, prefix, through, force))
+        return self._call(trim(self._calls, prefix, through, force), "trim")
 
     # Leases, locks and elections.
 
@@ -452,13 +458,13 @@ class Client(BaseClient[V]):
         Once every operation has its result, the first error is raised. If the `with` ends with an exception, nothing is
         sent. Use a transaction for operations that must be atomic.
         """
-        operations = BatchBuilder(self._calls, self._run)
+        operations = BatchBuilder(self._calls, partial(self._call, name="batch"))
         try:
             yield operations
         except BaseException as error:
             self._run(operations._leave(error))
             raise
-        self._run(operations._leave(None))
+        self._call(operations._leave(None), "batch")
 
     @entered_once
     @contextmanager
@@ -468,7 +474,7 @@ class Client(BaseClient[V]):
         another thread if the lease is lost.
         """
         lease = self._new_lease(Lease, ttl_s, callbacks.for_blocking("on_lost", on_lost))
-        return self._keep_alive(lease, lease._acquire(self._calls))
+        return self._keep_alive(lease, lease._acquire(self._calls), "lease")
 
     @entered_once
     @contextmanager
@@ -487,7 +493,7 @@ class Client(BaseClient[V]):
         transaction that the lock protects. `owner` is stored in the key `lock/<name>`, where others can read it.
         """
         lock = self._new_lease(Lock, ttl_s, callbacks.for_blocking("on_lost", on_lost))
-        return self._keep_alive(lock, acquire_lock(lock, self._calls, name, owner or whoami(), wait_s))
+        return self._keep_alive(lock, acquire_lock(lock, self._calls, name, owner or whoami(), wait_s), "lock")
 
     @entered_once
     @contextmanager
@@ -506,13 +512,14 @@ class Client(BaseClient[V]):
         The key `lock/election/<name>` contains the name of the leader. Others can read or watch it.
         """
         lock = self._new_lease(Lock, ttl_s, callbacks.for_blocking("on_lost", on_lost))
-        return self._keep_alive(lock, acquire_lock(lock, self._calls, f"election/{formatted(name)}", candidate, wait_s))
+        steps = acquire_lock(lock, self._calls, f"election/{formatted(name)}", candidate, wait_s)
+        return self._keep_alive(lock, steps, "elect")
 
-    def _keep_alive(self, lease: L, acquisition: Steps[None]) -> Iterator[L]:
+    def _keep_alive(self, lease: L, acquisition: Steps[None], name: str) -> Iterator[L]:
         """Acquire a lease, and renew it for as long as this generator is suspended."""
         keeper = None
         try:
-            self._run(acquisition)
+            self._call(acquisition, name)
             keeper = BackgroundRunner(lease._keep_renewing(), self._transport, f"vaultdb keeps {lease}")
             keeper.start()
             ending: BaseException | None = None
@@ -523,7 +530,7 @@ class Client(BaseClient[V]):
                 raise
             finally:
                 keeper.stop()
-                self._execute(lease._leave(ending))
+                self._execute(self._calls.executor.observer.call("release", lease._leave(ending)))
         except BaseException as error:
             lease._abandon(error)
             if keeper is not None:
@@ -532,7 +539,7 @@ class Client(BaseClient[V]):
 
     def _release(self, lease: Lease, steps: Steps[None]) -> None:
         try:
-            self._run(steps)
+            self._call(steps, "release")
         except BaseException as error:
             lease._abandon(error)
             raise
@@ -553,11 +560,11 @@ class HistoricalView(Generic[V]):
 
     def entry(self, key: str) -> Entry[V]:
         """Return the value of a key together with its revision."""
-        return self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
+        return self._client._call(HistoryCalls(self._client._calls).entry(key, self._moment), "entry")
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Return the values of those keys that existed, all at one revision. This takes one request per key."""
-        return self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
+        return self._client._call(HistoryCalls(self._client._calls).values(keys, self._moment), "get_many")
 
     def scan(
         self,
@@ -583,7 +590,7 @@ class ScanIterator(BaseScanIterator[V]):
         while not self._rows:
             if self._pages.is_exhausted:
                 raise StopIteration
-            self._client._run(self._fetch())
+            self._client._call(self._fetch(), "scan")
         return take_first(self._rows, self._decode)
 
 

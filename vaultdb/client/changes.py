@@ -86,7 +86,7 @@ class ChangeIterator(_BaseChangeIterator[V]):
 
     def _fill(self) -> bool:
         if not self._changes:
-            self._client._run(self._fetch())
+            self._client._call(self._fetch(), "changes")
         return bool(self._changes)
 
 
@@ -114,5 +114,5 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
 
     async def _fill(self) -> bool:
         if not self._changes:
-            await self._client._run(self._fetch())
+            await self._client._call(self._fetch(), "changes")
         return bool(self._changes)

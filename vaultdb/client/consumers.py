@@ -390,7 +390,7 @@ class Consumer(BaseConsumer[V]):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._held = ExitStack()
-        self._block = contextmanager(self._client._keep_alive)(self._lock, self._activate())
+        self._block = contextmanager(self._client._keep_alive)(self._lock, self._activate(), "consume")
         """Kept here too, because an interrupted ExitStack would leave it to the garbage collector."""
         try:
             self._held.enter_context(self._block)
@@ -405,7 +405,7 @@ class Consumer(BaseConsumer[V]):
         Raises Unavailable if stored entries cannot be read within `wait_s` or 5 s, whichever is longer, or if no node
         has been reachable for the client's timeout.
         """
-        while peeked := self._client._run(self._poll(limit, wait_s)):
+        while peeked := self._client._call(self._poll(limit, wait_s), "poll"):
             if self._advance(peeked):
                 entries: list[TapeEntry[V]] = peeked.entries
                 return entries
@@ -423,12 +423,12 @@ class Consumer(BaseConsumer[V]):
         Raises Lost, and changes nothing, if another process has taken over. After Undecided, reads, seeks and commits
         raise Lost, because only a new consumer can find out where to continue.
         """
-        outcome: Outcome = self._client._run(self._commit(compare, then, through))
+        outcome: Outcome = self._client._call(self._commit(compare, then, through), "commit")
         return outcome
 
     def seek(self, number: int) -> None:
         """Continue reading at the entry with this number. The stored position changes only with the next commit."""
-        self._client._run(self._seek(number))
+        self._client._call(self._seek(number), "seek")
 
     def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another thread."""
@@ -467,7 +467,7 @@ class AsyncConsumer(BaseConsumer[V]):
     async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
         await self.__aenter__()
-        while peeked := await self._client._run(self._poll(limit, wait_s)):
+        while peeked := await self._client._call(self._poll(limit, wait_s), "poll"):
             if self._advance(peeked):
                 entries: list[TapeEntry[V]] = peeked.entries
                 return entries
@@ -484,13 +484,13 @@ class AsyncConsumer(BaseConsumer[V]):
         read, then = self.position, self._calls.listed(then)
         await until_awaited()
         await self.__aenter__()
-        outcome: Outcome = await self._client._run(self._commit(compare, then, through, read))
+        outcome: Outcome = await self._client._call(self._commit(compare, then, through, read), "commit")
         return outcome
 
     async def seek(self, number: int) -> None:
         """Continue reading at the entry with this number. The stored position changes only with the next commit."""
         await self.__aenter__()
-        await self._client._run(self._seek(number))
+        await self._client._call(self._seek(number), "seek")
 
     async def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another task."""
@@ -508,7 +508,7 @@ class AsyncConsumer(BaseConsumer[V]):
     async def __aenter__(self) -> Self:
         async with self._activating:
             if not self._stored_revision and not self._is_closed:
-                await self._held.enter_async_context(self._client._keep_alive(self._lock, self._activate()))
+                await self._held.enter_async_context(self._client._keep_alive(self._lock, self._activate(), "consume"))
                 if self._is_closed:  # by another task, while this one waited for the lock
                     await self.close()
         return self

@@ -335,7 +335,7 @@ class Feed(BaseFeed[V]):
         Raises the permanent error that has stopped the feed. Raises Undecided after `timeout_s`, which defaults to that
         of the client; the feed then keeps trying.
         """
-        revision: int = self._client._run(self._flush(timeout_s))
+        revision: int = self._client._call(self._flush(timeout_s), "flush")
         return revision
 
 
@@ -344,5 +344,5 @@ class AsyncFeed(BaseFeed[V]):
 
     async def flush(self, *, timeout_s: float | None = None) -> int:
         """Wait until the values that were put so far are committed or dropped, and return the last revision."""
-        revision: int = await self._client._run(self._flush(timeout_s))
+        revision: int = await self._client._call(self._flush(timeout_s), "flush")
         return revision

@@ -96,7 +96,7 @@ class Lease(blocks.Uncopyable):
             raise Lost(f"{self} is no longer held")
 
     def __str__(self) -> str:
-        return f"the lease {self.id}"
+        return "the lease"  # This appears in logs, and anyone who knows the id can revoke the lease.
 
     @property
     def left_s(self) -> float:
@@ -113,7 +113,7 @@ class Lease(blocks.Uncopyable):
         """Renew the lease now, which the client also does in the background. Raises Lost if it is no longer held. With
         AsyncClient, await the result.
         """
-        return self._client._run(self._renew())
+        return self._client._call(self._renew(), "keep_alive")
 
     def end(self) -> None:
         """Stop renewing the lease, and let it expire."""

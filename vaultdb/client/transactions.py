@@ -11,7 +11,7 @@ from vaultdb.client._batching.task_order import starts_when_called, until_awaite
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.requests import UNBOUNDED, Delete, SingleWrite, given_keys, integer_of, key_of
-from vaultdb.client._core.runtime import callbacks, forks
+from vaultdb.client._core.runtime import callbacks, forks, tracing
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.steps import AwaitStep, Steps, WaitStep
@@ -351,7 +351,7 @@ def _start(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter
     unfinished.track_dropped_coroutines()
     if (outer := scopes.running(calls.executor)) is None:
         scopes.warn_if_inside(calls.executor)
-        return _run_new(calls, call, new_waiter)
+        return calls.executor.observer.call("transact", _run_new(calls, call, new_waiter))
     if (innermost := scopes.innermost.get()) and innermost.executor is not calls.executor:
         calls.executor.retry_log.warn_once(
             "this transaction is nested in another client's, so its writes are repeated whenever that one is retried"
@@ -362,6 +362,8 @@ def _start(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter
 
 def _run_new(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter]) -> Steps[_Ending]:
     attempt = yield from TransactCall(calls, new_waiter).run(call)
+    if attempt.error is not None and calls.executor.observer.is_tracing:
+        tracing.current.get()[0].failed(attempt.error)
     return attempt.result, attempt.error
 
 

@@ -20,6 +20,7 @@ from vaultdb.client._batching.batch_queue import (
 )
 from vaultdb.client._batching.task_order import TaskOrder
 from vaultdb.client._core.requests import Request, SingleRequest
+from vaultdb.client._core.runtime import tracing
 from vaultdb.client._core.runtime.event_loops import LoopLocal, fail, wait_for
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.sending.order import Ticket, WriteOrder, waited_too_long, written_keys
@@ -66,7 +67,7 @@ class _AsyncCall(Ticket):
     queue: _AsyncQueue
 
     def __init__(self, request: SingleRequest) -> None:
-        self.request = request
+        self.request, self.spans = request, tracing.current.get()
         self.future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     @property

@@ -36,6 +36,7 @@ from vaultdb.client._core.requests import (
     SingleRequest,
     Txn,
 )
+from vaultdb.client._core.runtime import tracing
 from vaultdb.client._core.sending.executor import RequestExecutor
 from vaultdb.client._core.sending.order import Ticket, written_keys
 from vaultdb.client._core.steps import Steps
@@ -104,7 +105,10 @@ class BatchQueue(Generic[C]):
         requests, timeout_s = [call.request for call in calls], self.timeout_s
         if all(call.deadline_ns is not None for call in calls):
             timeout_s = max((self.order.time_left_s(call, timeout_s) for call in calls), default=0)
-        return (yield from execute_batch(self._executor, requests, timeout_s, joint_puts=self._joint_puts))
+        steps = execute_batch(self._executor, requests, timeout_s, joint_puts=self._joint_puts)
+        if self._executor.observer.is_tracing:
+            steps = tracing.on_behalf_of([span for call in calls for span in call.spans], steps)
+        return (yield from steps)
 
     def take(self, calls: list[C]) -> None:
         """Move as many of the waiting calls as fit into one request to `calls`. The caller must hold `order.lock`."""

@@ -139,6 +139,7 @@ class RequestExecutor:
         self.nodes = NodeSelector(addresses, self.generator)
         self.now_ns = now_ns
         self.ports = PortSelector(now_ns, login)
+        self.observer = self.ports.observer
         self.revision = 0
         """The highest revision seen in any reply. It is the minimum revision for reads at the level `session`."""
         self.proofs = FreshnessProofs(age_ns or now_ns)

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from vaultdb.client._core.requests import Batch, DeleteRange, KeyRange, PutMany, Request, SingleWrite, Txn
+from vaultdb.client._core.runtime import tracing
 from vaultdb.client._core.steps import Steps, WaitStep
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import NS_PER_S
@@ -68,6 +69,8 @@ class Ticket:
     even if its caller has stopped waiting.
     """
     is_finished = False
+    spans: Sequence[tracing.CallSpan] = ()
+    """The span of a traced call, for whichever thread or task sends its batch."""
 
     def __init__(self, request: Any) -> None:
         self.request = request
@@ -89,7 +92,7 @@ class ThreadTicket(Ticket):
     """Lets a write block its thread until the same client's earlier writes to the same keys have finished."""
 
     def __init__(self, request: Any) -> None:
-        self.request = request
+        self.request, self.spans = request, tracing.current.get()
         self.wakeup = threading.Lock()
         self.wakeup.acquire()
 

@@ -22,6 +22,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.runtime.tracing import Observer
 from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.steps import SendStep, Steps
 from vaultdb.errors import BadRequest, Unauthorized, Unavailable
@@ -29,6 +30,9 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 
 CONNECT_TIMEOUT_S = 5.0
 """The timeout for a connection that is made in the background."""
+_HTTP_ONLY = {ListMembers, CheckHealth, HistoryRequest}
+_SPECIAL = {WatchRequest, ScanPage, Txn, *_HTTP_ONLY}
+"""The requests that cannot always use the Redis protocol."""
 
 
 class NotConnected(Unavailable):
@@ -48,13 +52,9 @@ def must_be_http(request: Request) -> bool:
     """Return whether the request exists only in the HTTP API. That includes holds, because on a pipelined connection, a
     commit could end up behind a write that waits for its hold.
     """
-    return (
-        type(request) is ListMembers
-        or type(request) is CheckHealth
-        or type(request) is HistoryRequest
-        or (type(request) is ScanPage and bool(request.at))
-        or (type(request) is Txn and bool(request.hold))
-    )
+    if type(request) is Txn:
+        return bool(request.hold)
+    return bool(request.at) if type(request) is ScanPage else type(request) in _HTTP_ONLY
 
 
 class PortSelector:
@@ -63,11 +63,20 @@ class PortSelector:
     def __init__(self, now_ns: Callable[[], int], login: TokenSource = NO_TOKEN) -> None:
         self._now_ns = now_ns
         self._login = login
+        self.observer = Observer()
 
     def send(
-        self, node: NodeEndpoint, request: Request, write_id: WriteId | None, timeout_s: float
+        self,
+        node: NodeEndpoint,
+        request: Request,
+        write_id: WriteId | None,
+        timeout_s: float,
+        is_observed: bool = False,
     ) -> Steps[NodeReply]:
         """Send a request to the node, and return its reply. Raises the same errors as `Transport.send`."""
+        if self.observer.is_active() and not is_observed:
+            steps = self.send(node, request, write_id, timeout_s, is_observed=True)
+            return (yield from self.observer.attempt(node, request, steps, self._now_ns))
         native, port = node.native, node.http
         if native is not None and self._should_try(native, request):
             try:
@@ -103,6 +112,8 @@ class PortSelector:
         return self._login.has_changed
 
     def _should_try(self, native: NodePort, request: Request) -> bool:
+        if type(request) not in _SPECIAL:
+            return True
         if type(request) is WatchRequest:  # a watch opens its own connection, so try only a port that is known to work
             return native.is_open and not native.is_backing_off(self._now_ns)
         if type(request) is ScanPage and request.cursor:
