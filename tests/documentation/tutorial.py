@@ -34,5 +34,5 @@ def run(page: Iterable[Program], cluster: LocalCluster) -> None:
         text = text.replace(_NATIVE_PORT, str(cluster.ports(0)["native"]))
         output = io.StringIO()
         with redirect_stdout(output):
-            exec(compile("\n" * (program.line - 1) + text, program.page, "exec"), names)
+            exec(compile("\n" * (program.line - 1) + text, program.page, "exec", dont_inherit=True), names)
         assert output.getvalue().splitlines() == program.prints, f"{program.page}:{program.line}"

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from vaultdb.client.batches import BatchBuilder, PendingResult
     from vaultdb.client.blocking import Client, HistoricalView, ScanIterator, WatchIterator
     from vaultdb.client.changes import AsyncChangeIterator, ChangeIterator, TextFile
-    from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
+    from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, model_codec
     from vaultdb.client.consumers import AsyncConsumer, BaseConsumer, Consumer, Through
     from vaultdb.client.environment import CertFiles
     from vaultdb.client.expressions import Key, Operand
@@ -120,6 +120,7 @@ __all__ = [
     "UsageEntry",
     "Version",
     "WatchIterator",
+    "model_codec",
 ]
 
 _MODULES = {
@@ -129,7 +130,7 @@ _MODULES = {
     "batches": ("BatchBuilder", "PendingResult"),
     "blocking": ("Client", "HistoricalView", "ScanIterator", "WatchIterator"),
     "changes": ("AsyncChangeIterator", "ChangeIterator", "TextFile"),
-    "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
+    "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec", "model_codec"),
     "consumers": ("AsyncConsumer", "BaseConsumer", "Consumer", "Through"),
     "environment": ("CertFiles",),
     "expressions": ("Key", "Operand"),

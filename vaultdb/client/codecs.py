@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from datetime import datetime
 from decimal import Decimal
-from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
+from typing import Any, Generic, NamedTuple, NoReturn, TypeVar, get_origin
 
 from vaultdb import decimals
 from vaultdb.errors import BadRequest
@@ -164,6 +165,61 @@ def msgpack() -> Any:
         advice = f"run `{sys.executable} -m pip install msgpack`"
         raise BadRequest(f"the MSGPACK codec requires the msgpack package; {advice}") from error
     return msgpack
+
+
+class _ModelFormat:
+    """Converts the instances of one type with pydantic. Only the type is pickled."""
+
+    def __init__(self, model: Any) -> None:
+        try:
+            from pydantic import PydanticUserError, TypeAdapter
+        except ModuleNotFoundError as error:
+            advice = f"run `{sys.executable} -m pip install pydantic`"
+            raise BadRequest(f"model_codec requires the pydantic package; {advice}") from error
+        if not isinstance(model, type) and get_origin(model) is None:
+            raise BadRequest(f"model_codec requires a class, not an instance of {type(model).__name__}")
+        try:
+            self._model, self._adapter = model, TypeAdapter(model)
+        except PydanticUserError as error:
+            raise BadRequest(f"pydantic cannot convert {model!r}: {error.message}") from error
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _ModelFormat, (self._model,)
+
+    def encode(self, value: Any) -> bytes:
+        adapter = self._adapter
+        encoded = adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        before, after = (adapter.dump_python(one, warnings=False) for one in (value, self.decode(encoded)))
+        if field := _changed_field(before, after, "value"):
+            raise ValueError(f"{field} would be different when it is read; check its type and its alias")
+        return encoded
+
+    def decode(self, stored: bytes) -> Any:
+        """pydantic reads a JSON number as a float, even for a Decimal. Other writers may have stored such numbers."""
+        numbers: list[str] = []
+        json.loads(stored, parse_float=numbers.append)
+        if all(Decimal(text).compare_total(Decimal(repr(float(text)))) == 0 for text in numbers):
+            return self._adapter.validate_json(stored)
+        return self._adapter.validate_python(_decode_decimal_json(stored), strict=False)
+
+
+def _changed_field(before: Any, after: Any, path: str) -> str:
+    """Return the path of the first difference between two documents, or an empty string."""
+    if isinstance(before, list | tuple) and isinstance(after, list | tuple):
+        before, after = dict(enumerate(before)), dict(enumerate(after))
+    if isinstance(before, dict) and isinstance(after, dict) and before.keys() == after.keys():
+        return next(filter(None, (_changed_field(before[key], after[key], f"{path}.{key}") for key in before)), "")
+    if isinstance(before, datetime) and isinstance(after, datetime):  # In a repeated hour, `==` would be false.
+        before, after = before.isoformat(), after.isoformat()
+    return "" if before == after else path
+
+
+def model_codec(model: type[V]) -> Codec[V]:
+    """Return a codec that stores a dataclass or a pydantic model as JSON, and refuses values that would not be read
+    back exactly. It requires pydantic.
+    """
+    converter = _ModelFormat(model)
+    return Codec(getattr(model, "__name__", str(model)), converter.encode, converter.decode)
 
 
 BYTES: Codec[bytes] = Codec("BYTES", _encode_bytes, bytes)
