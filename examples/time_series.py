@@ -27,7 +27,7 @@ def bars(client: Client[str], prefix: str, start_ms: int, end_ms: int, *, every_
     """
     trades = client.scan(start=f"{prefix}{start_ms:013}", end=f"{prefix}{end_ms:013}")
     for period, group in groupby(trades, lambda trade: int(trade.key.removeprefix(prefix)[:13]) // every_ms):
-        prices = (Decimal(trade.value or "") for trade in group)
+        prices = (Decimal(trade.value) for trade in group)
         first = high = low = last = next(prices)
         for last in prices:
             high, low = max(high, last), min(low, last)

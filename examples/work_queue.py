@@ -49,7 +49,7 @@ def do_next(client: Client[str], queue: str, worker: str, do: Callable[[str, str
         is_same = Key(job.key).revision == job.revision  # the job has not been replaced by another of the same name
         claimed = client.txn(is_same, claim.missing, then=claim.put(worker, lease=lease))
         if claimed:
-            do(name, job.value or "")
+            do(name, job.value)
             is_mine = claim.revision == claimed.revision
             client.txn(is_mine, then=[Key(job.key).delete(), claim.delete()])
             return True

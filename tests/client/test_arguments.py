@@ -121,6 +121,8 @@ def other_conversions(parameter, kind):
         constants = [one for one in constants if one is not True and (one not in (0, -1) or parameter == "ttl_s")]
     elif parameter == "nodes":  # These would select other nodes than those of the test.
         constants = [one for one in constants if not isinstance(one, str | None)]
+    elif parameter == "file":  # A string would create a file in the working directory.
+        constants = [one for one in constants if not isinstance(one, str)]
     elif parameter in ("key", "prefix"):  # Outside the folder, a key or a tape has a history from earlier trials.
         constants = [one for one in constants if one != "false"]
     elif kind is int and parameter != "revision":  # A mirror would wait for these revisions.

@@ -12,7 +12,9 @@ import pytest
 from tests.documentation.pages import PROJECT, programs
 
 OUTCOME = """# mypy: warn-unused-ignores
+from datetime import timedelta
 from decimal import Decimal
+from pathlib import Path
 from typing import assert_type
 
 from vaultdb import AsyncClient, Client
@@ -22,6 +24,10 @@ client = Client(codec=TEXT)
 assert_type(Client().get("a"), bytes | None)
 assert_type(client.get("a"), str | None)
 assert_type(client.using(codec=TEXT).get_many(["a"]), dict[str, str])
+assert_type(next(client.scan()).value, str)
+assert_type(next(client.scan(keys_only=True)).value, str | None)
+assert_type(next(client.at(1).scan()).value, str)
+Client(timeout_s=timedelta(seconds=1), cacert=Path("ca"), cert=Path("c")).put("a", b"", ttl_s=timedelta(days=1))
 done = client.txn(Key("a").missing, then=Key("a").put("1"), otherwise=[Key("a").get()])
 if done:
     print("made")

@@ -28,7 +28,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.requests import Bounded, Comparison, Operation, Read
+    from vaultdb.client._core.requests import Bounded, Comparison, Duration, Operation, Read
     from vaultdb.client._core.revisions.history import Moment
     from vaultdb.client.asynchronous import AsyncClient, AsyncHistoricalView, AsyncScanIterator, AsyncWatchIterator
     from vaultdb.client.batches import BatchBuilder, PendingResult
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from vaultdb.client.changes import AsyncChangeIterator, ChangeIterator, TextFile
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, model_codec
     from vaultdb.client.consumers import AsyncConsumer, BaseConsumer, Consumer, Through
-    from vaultdb.client.environment import CertFiles
+    from vaultdb.client.environment import CertFiles, FilePath
     from vaultdb.client.expressions import Key, Operand
     from vaultdb.client.feeds import AsyncFeed, Feed
     from vaultdb.client.locks import Lease, Lock, OnLost
@@ -90,10 +90,12 @@ __all__ = [
     "ConsumerStatus",
     "Difference",
     "DiskUsage",
+    "Duration",
     "Entry",
     "Event",
     "ExistingEntry",
     "Feed",
+    "FilePath",
     "HistoricalView",
     "History",
     "Key",
@@ -125,14 +127,14 @@ __all__ = [
 
 _MODULES = {
     "_core.revisions.history": ("Moment",),
-    "_core.requests": ("Bounded", "Comparison", "Operation", "Read"),
+    "_core.requests": ("Bounded", "Comparison", "Duration", "Operation", "Read"),
     "asynchronous": ("AsyncClient", "AsyncHistoricalView", "AsyncScanIterator", "AsyncWatchIterator"),
     "batches": ("BatchBuilder", "PendingResult"),
     "blocking": ("Client", "HistoricalView", "ScanIterator", "WatchIterator"),
     "changes": ("AsyncChangeIterator", "ChangeIterator", "TextFile"),
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec", "model_codec"),
     "consumers": ("AsyncConsumer", "BaseConsumer", "Consumer", "Through"),
-    "environment": ("CertFiles",),
+    "environment": ("CertFiles", "FilePath"),
     "expressions": ("Key", "Operand"),
     "feeds": ("AsyncFeed", "Feed"),
     "locks": ("Lease", "Lock", "OnLost"),

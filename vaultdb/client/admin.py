@@ -10,9 +10,11 @@ import contextlib
 import http.client
 import json
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
+from vaultdb.client._core.requests import Duration
 from vaultdb.client._failover import Address, Failover, summary
 from vaultdb.client._transport.error_decoder import decode_http_error
 from vaultdb.errors import ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, Unknown, VaultError
@@ -46,7 +48,7 @@ class ClusterAdmin:
         self,
         addresses: Sequence[tuple[str, int]],
         *,
-        timeout_s: float,
+        timeout_s: Duration,
         trust: Trust | None = None,
         token: Token = "",
     ) -> None:
@@ -57,7 +59,7 @@ class ClusterAdmin:
         self._token = token if isinstance(token, TokenSource) else tokens.checked(token)
         self._headers = [("Connection", "close")]
         self._addresses = addresses
-        self._timeout_s = timeout_s
+        self._timeout_s = timeout_s.total_seconds() if isinstance(timeout_s, timedelta) else timeout_s
 
     def members(self, *, stale: bool = False) -> Document:
         """Return the members as the leader knows them or, with `stale`, as the responding node does."""

@@ -7,12 +7,22 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, formatted, given_keys, key_of
+from vaultdb.client._core.requests import (
+    UNBOUNDED,
+    Comparison,
+    Delete,
+    Duration,
+    Operation,
+    Read,
+    formatted,
+    given_keys,
+    key_of,
+)
 from vaultdb.client._core.revisions import retention, revert
 from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.runtime import callbacks, event_loops
@@ -37,6 +47,7 @@ from vaultdb.client.values import (
     Difference,
     Entry,
     Event,
+    ExistingEntry,
     History,
     Outcome,
     RetentionRule,
@@ -63,11 +74,13 @@ class AsyncClient(BaseClient[V]):
     _current = staticmethod(asyncio.current_task)
 
     @overload
-    def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> AsyncClient[V]: ...
+    def using(self, *, read: Read | None = None, timeout_s: Duration | None = None) -> AsyncClient[V]: ...
     @overload
-    def using(self, *, codec: Codec[W], read: Read | None = None, timeout_s: float | None = None) -> AsyncClient[W]: ...
     def using(
-        self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
+        self, *, codec: Codec[W], read: Read | None = None, timeout_s: Duration | None = None
+    ) -> AsyncClient[W]: ...
+    def using(
+        self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: Duration | None = None
     ) -> AsyncClient[Any]:
         """Return a client with different options that shares this client's connections."""
         return self._with_options(codec, read, timeout_s)
@@ -101,6 +114,10 @@ class AsyncClient(BaseClient[V]):
 
     # Reading.
 
+    async def ping(self) -> bool:
+        """Return True once a node has accepted the token and has a quorum. Otherwise raise, as a read would."""
+        return await self._call(self._calls.ping(), "ping")
+
     async def get(self, key: str, *, read: Read | None = None) -> V | None:
         """Return the value of a key, or None if the key does not exist."""
         request = self._calls.get(key, read)
@@ -119,6 +136,16 @@ class AsyncClient(BaseClient[V]):
             return {}
         return self._calls.values(given, await self._submit(request))
 
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        reverse: bool = False, keys_only: Literal[False] = False, read: Read | None = None,
+    ) -> AsyncScanIterator[V]: ...  # fmt: skip
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        reverse: bool = False, keys_only: bool, read: Read | None = None,
+    ) -> AsyncScanIterator[V | None]: ...  # fmt: skip
     def scan(
         self,
         prefix: str | None = None,
@@ -129,7 +156,7 @@ class AsyncClient(BaseClient[V]):
         reverse: bool = False,
         keys_only: bool = False,
         read: Read | None = None,
-    ) -> AsyncScanIterator[V]:
+    ) -> AsyncScanIterator[Any]:
         """Iterate over the entries of a range in key order, all as of one revision."""
         return AsyncScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
@@ -164,7 +191,7 @@ class AsyncClient(BaseClient[V]):
         start: str = "",
         end: str = "",
         on_change: Callable[[Event[V]], object] | None = None,
-        max_staleness_s: float | None = None,
+        max_staleness_s: Duration | None = None,
     ) -> AsyncIterator[AsyncMirror[V]]:
         """Provide a read-only dictionary of a range that is kept up to date.
 
@@ -251,7 +278,7 @@ class AsyncClient(BaseClient[V]):
         """Return the rules that decide how much history is kept."""
         return await self._call(retention.rules(self._calls), "retention")
 
-    async def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
+    async def set_retention(self, prefix: str, *, age_s: Duration | None = None, count: int | None = None) -> None:
         """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
         changes, and `count` their number per key. Without either, all are kept.
         """
@@ -285,7 +312,7 @@ class AsyncClient(BaseClient[V]):
 
     @starts_when_called
     async def put(
-        self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
+        self, key: str, value: V, *, ttl_s: Duration | None = None, lease: Any = None, if_revision: int | None = None
     ) -> int:
         """Set a key, and return the revision."""
         request = self._calls.put(key, value, ttl_s, lease, if_revision)
@@ -294,7 +321,7 @@ class AsyncClient(BaseClient[V]):
         return revision
 
     @starts_when_called
-    async def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
+    async def put_many(self, values: Mapping[str, V], *, ttl_s: Duration | None = None, lease: Any = None) -> int:
         """Set all keys or none, and return their common revision."""
         steps = self._calls.put_many(values, ttl_s, lease)
         await until_awaited()
@@ -372,7 +399,7 @@ class AsyncClient(BaseClient[V]):
     @entered_once
     @asynccontextmanager
     async def feed(
-        self, *, ttl_s: float | None = None, max_delay_s: float | None = None
+        self, *, ttl_s: Duration | None = None, max_delay_s: Duration | None = None
     ) -> AsyncIterator[AsyncFeed[V]]:
         """Provide a feed for values of which only the latest matters. Its `put` is not awaited, and another task writes
         the values in batches. The end of the `with` awaits `flush`, unless the task is cancelled.
@@ -389,7 +416,7 @@ class AsyncClient(BaseClient[V]):
     # Tapes.
 
     @starts_when_called
-    async def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
+    async def append(self, prefix: str, value: V, *, ttl_s: Duration | None = None) -> int:
         """Append a value to the tape (a sequence of numbered keys) under `prefix`, and return the new entry's
         number.
         """
@@ -405,7 +432,13 @@ class AsyncClient(BaseClient[V]):
         return (await self._call(self._calls.last_number(prefix), "last_number"))[0]
 
     def consume(
-        self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
+        self,
+        prefix: str,
+        name: str,
+        *,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
+        owner: str | None = None,
     ) -> AsyncConsumer[V]:
         """Iterate over the entries of a tape (the numbered keys that `append` writes under `prefix`), starting after
         the stored position of the consumer `name`.
@@ -440,7 +473,7 @@ class AsyncClient(BaseClient[V]):
 
     @entered_once
     @asynccontextmanager
-    async def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> AsyncIterator[Lease]:
+    async def lease(self, ttl_s: Duration = 10.0, *, on_lost: OnLost | None = None) -> AsyncIterator[Lease]:
         """Create a lease, and keep it alive until the end of the `with`.
 
         `on_lost` is called in the event loop, and awaited if it is asynchronous. The end of the `with` does not cancel
@@ -456,8 +489,8 @@ class AsyncClient(BaseClient[V]):
         self,
         name: str,
         *,
-        ttl_s: float = 10.0,
-        wait_s: float | None = None,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
         owner: str | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
@@ -474,8 +507,8 @@ class AsyncClient(BaseClient[V]):
         name: str,
         candidate: str,
         *,
-        ttl_s: float = 10.0,
-        wait_s: float | None = None,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
         """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
@@ -535,6 +568,16 @@ class AsyncHistoricalView(Generic[V]):
         """Return the values of those keys that existed, all at one revision. This takes one request per key."""
         return await self._client._call(HistoryCalls(self._client._calls).values(keys, self._moment), "get_many")
 
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        keys_only: Literal[False] = False,
+    ) -> AsyncScanIterator[V]: ...  # fmt: skip
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        keys_only: bool,
+    ) -> AsyncScanIterator[V | None]: ...  # fmt: skip
     def scan(
         self,
         prefix: str | None = None,
@@ -543,7 +586,7 @@ class AsyncHistoricalView(Generic[V]):
         end: str = "",
         limit: int | None = None,
         keys_only: bool = False,
-    ) -> AsyncScanIterator[V]:
+    ) -> AsyncScanIterator[Any]:
         """Iterate over the entries of a range in key order. The scan survives the failure of a node."""
         span = range_of(prefix, start, end)
         return AsyncScanIterator(
@@ -557,7 +600,7 @@ class AsyncScanIterator(BaseScanIterator[V]):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Entry[V]:
+    async def __anext__(self) -> ExistingEntry[V]:
         while not self._rows:
             if self._pages.is_exhausted:
                 raise StopAsyncIteration

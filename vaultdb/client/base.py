@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
-from vaultdb.client._core.requests import GetMany, RawEvent, Read, SingleRequest
+from vaultdb.client._core.requests import Duration, GetMany, RawEvent, Read, SingleRequest, seconds_of
 from vaultdb.client._core.runtime.background import BackgroundRunner
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.sending.executor import RequestExecutor
@@ -24,7 +24,7 @@ from vaultdb.client._unclosed import SessionOwner
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, FilePath, nodes_or_default
 from vaultdb.client.locks import L, OnLost
-from vaultdb.client.values import Entry, Event
+from vaultdb.client.values import Event, ExistingEntry
 from vaultdb.errors import BadRequest, Unreadable
 from vaultdb.net.tokens import TokenSource
 from vaultdb.runtime.interrupts import raise_if_foreign
@@ -63,10 +63,10 @@ class BaseClient(Generic[V]):
         *,
         codec: Codec[V] = BYTES,  # type: ignore[assignment]
         read: Read = "linearizable",
-        timeout_s: float = 30.0,
+        timeout_s: Duration = 30.0,
         token: str | None = None,
         token_file: FilePath | None = None,
-        cacert: str | None = None,
+        cacert: FilePath | None = None,
         cert: CertFiles | None = None,
         joint_puts: bool = False,
         tracing: object = False,
@@ -112,7 +112,7 @@ class BaseClient(Generic[V]):
         self._transport = self._Pool(trust, login)
         self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)
 
-    def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
+    def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: Duration | None) -> Self:
         """Return a client with different options that shares this client's connections."""
         other, calls = object.__new__(type(self)), self._calls
         other.__dict__ |= self.__dict__
@@ -126,10 +126,10 @@ class BaseClient(Generic[V]):
         """Return separate connections, for a thread that works independently of any call or event loop."""
         return BlockingConnectionPool(self._transport._trust, self._transport._login)
 
-    def _new_lease(self, kind: type[L], ttl_s: float, on_lost: OnLost | None) -> L:
+    def _new_lease(self, kind: type[L], ttl_s: Duration, on_lost: OnLost | None) -> L:
         """Return a lease that has not been granted yet, so that it has an owner before anything is sent."""
         lease = kind(self._calls.executor, "", 0, 0, on_lost)
-        lease.ttl_s, lease._client = ttl_s, self
+        lease.ttl_s, lease._client = seconds_of("ttl_s", ttl_s), self
         return lease
 
     def _submit(self, request: SingleRequest) -> Any:
@@ -228,8 +228,8 @@ class BaseScanIterator(Uncopyable, Generic[V]):
         elif self._stop_keeper is not None and self._pages.is_exhausted:
             self._stop_keeper()
 
-    def _decode(self, row: tuple[str, bytes, int]) -> Entry[V]:
-        entry: Entry[V] = self._client._calls.row(self._pages, *row)
+    def _decode(self, row: tuple[str, bytes, int]) -> ExistingEntry[V]:
+        entry: ExistingEntry[V] = self._client._calls.row(self._pages, *row)
         return entry
 
 

@@ -11,7 +11,18 @@ from typing import Any, Generic, TypeVar, overload
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls, revision_of
-from vaultdb.client._core.requests import UNBOUNDED, Append, Batch, Delete, Get, NodeReply, Operation, Put, key_of
+from vaultdb.client._core.requests import (
+    UNBOUNDED,
+    Append,
+    Batch,
+    Delete,
+    Duration,
+    Get,
+    NodeReply,
+    Operation,
+    Put,
+    key_of,
+)
 from vaultdb.client._core.runtime import blocks, retry_log
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
@@ -74,7 +85,7 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         return self._add(Get(key_of(key)))
 
     def put(
-        self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
+        self, key: str, value: V, *, ttl_s: Duration | None = None, lease: Any = None, if_revision: int | None = None
     ) -> PendingResult[int]:
         """Set a key, as `Client.put` does. The result is the revision of the write."""
         return self._add(self._calls.put(key, value, ttl_s, lease, if_revision))
@@ -95,7 +106,7 @@ class BatchBuilder(blocks.Uncopyable, Generic[V]):
         """Increment a key, as `Client.increment` does. The result is the new value."""
         return self._add(self._calls.increment(key, by, min, max))
 
-    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> PendingResult[int]:
+    def append(self, prefix: str, value: V, *, ttl_s: Duration | None = None) -> PendingResult[int]:
         """Append a value to a tape. The result is the number of the new entry."""
         return self._add(self._calls.append(prefix, value, ttl_s))
 

@@ -7,11 +7,21 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
 from vaultdb.client._core.calls import range_of, revision_of
-from vaultdb.client._core.requests import UNBOUNDED, Comparison, Delete, Operation, Read, formatted, given_keys, key_of
+from vaultdb.client._core.requests import (
+    UNBOUNDED,
+    Comparison,
+    Delete,
+    Duration,
+    Operation,
+    Read,
+    formatted,
+    given_keys,
+    key_of,
+)
 from vaultdb.client._core.revisions import retention, revert
 from vaultdb.client._core.revisions.history import HistoryCalls, Moment
 from vaultdb.client._core.runtime import callbacks
@@ -38,6 +48,7 @@ from vaultdb.client.values import (
     Difference,
     Entry,
     Event,
+    ExistingEntry,
     History,
     Outcome,
     RetentionRule,
@@ -66,11 +77,11 @@ class Client(BaseClient[V]):
     _current = staticmethod(threading.current_thread)
 
     @overload
-    def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> Client[V]: ...
+    def using(self, *, read: Read | None = None, timeout_s: Duration | None = None) -> Client[V]: ...
     @overload
-    def using(self, *, codec: Codec[W], read: Read | None = None, timeout_s: float | None = None) -> Client[W]: ...
+    def using(self, *, codec: Codec[W], read: Read | None = None, timeout_s: Duration | None = None) -> Client[W]: ...
     def using(
-        self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
+        self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: Duration | None = None
     ) -> Client[Any]:
         """Return a client with different options that shares this client's connections:
         `client.using(codec=JSON).get(key)`.
@@ -105,6 +116,10 @@ class Client(BaseClient[V]):
 
     # Reading.
 
+    def ping(self) -> bool:
+        """Return True once a node has accepted the token and has a quorum. Otherwise raise, as a read would."""
+        return self._call(self._calls.ping(), "ping")
+
     def get(self, key: str, *, read: Read | None = None) -> V | None:
         """Return the value of a key, or None if the key does not exist."""
         request = self._calls.get(key, read)
@@ -126,6 +141,16 @@ class Client(BaseClient[V]):
             return {}
         return self._calls.values(given, self._submit(request))
 
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        reverse: bool = False, keys_only: Literal[False] = False, read: Read | None = None,
+    ) -> ScanIterator[V]: ...  # fmt: skip
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        reverse: bool = False, keys_only: bool, read: Read | None = None,
+    ) -> ScanIterator[V | None]: ...  # fmt: skip
     def scan(
         self,
         prefix: str | None = None,
@@ -136,7 +161,7 @@ class Client(BaseClient[V]):
         reverse: bool = False,
         keys_only: bool = False,
         read: Read | None = None,
-    ) -> ScanIterator[V]:
+    ) -> ScanIterator[Any]:
         """Iterate over the entries of a range in key order, all as of one revision. The default range is all keys.
 
         Only one page is held in memory at a time. `end` is not included in the range. Together with a prefix, `start`
@@ -177,7 +202,7 @@ class Client(BaseClient[V]):
         start: str = "",
         end: str = "",
         on_change: Callable[[Event[V]], object] | None = None,
-        max_staleness_s: float | None = None,
+        max_staleness_s: Duration | None = None,
     ) -> Mirror[V]:
         """Return a read-only dictionary of a range that is kept up to date until it is closed or garbage-collected.
 
@@ -273,7 +298,7 @@ class Client(BaseClient[V]):
         """Return the rules that decide how much history is kept."""
         return self._call(retention.rules(self._calls), "retention")
 
-    def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
+    def set_retention(self, prefix: str, *, age_s: Duration | None = None, count: int | None = None) -> None:
         """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
         changes, and `count` their number per key. Without either, all are kept.
         """
@@ -304,7 +329,7 @@ class Client(BaseClient[V]):
     # Writing.
 
     def put(
-        self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
+        self, key: str, value: V, *, ttl_s: Duration | None = None, lease: Any = None, if_revision: int | None = None
     ) -> int:
         """Set a key, and return the revision. The key is deleted after `ttl_s`, or when its lease ends.
 
@@ -315,7 +340,7 @@ class Client(BaseClient[V]):
         revision: int = self._submit(request)
         return revision
 
-    def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
+    def put_many(self, values: Mapping[str, V], *, ttl_s: Duration | None = None, lease: Any = None) -> int:
         """Set all keys atomically, and return the revision."""
         return self._call(self._calls.put_many(values, ttl_s, lease), "put_many")
 
@@ -384,7 +409,7 @@ class Client(BaseClient[V]):
 
     @entered_once
     @contextmanager
-    def feed(self, *, ttl_s: float | None = None, max_delay_s: float | None = None) -> Iterator[Feed[V]]:
+    def feed(self, *, ttl_s: Duration | None = None, max_delay_s: Duration | None = None) -> Iterator[Feed[V]]:
         """Provide a feed for values of which only the latest matters, such as quotes. Its `put` returns at once, and
         another thread writes the values in batches. A key never goes back to an older value.
 
@@ -408,7 +433,7 @@ class Client(BaseClient[V]):
 
     # Tapes.
 
-    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
+    def append(self, prefix: str, value: V, *, ttl_s: Duration | None = None) -> int:
         """Append a value to the tape (a sequence of numbered keys) under `prefix`, and return the new entry's number.
         The entry's key is the prefix followed by that number in 20 digits. The entry is deleted after `ttl_s`.
         """
@@ -422,7 +447,13 @@ class Client(BaseClient[V]):
         return self._call(self._calls.last_number(prefix), "last_number")[0]
 
     def consume(
-        self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
+        self,
+        prefix: str,
+        name: str,
+        *,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
+        owner: str | None = None,
     ) -> Consumer[V]:
         """Iterate over the entries of a tape (the numbered keys that `append` writes under `prefix`), starting after
         the stored position of the consumer `name`: first the stored entries, and then new ones as they are appended.
@@ -468,7 +499,7 @@ class Client(BaseClient[V]):
 
     @entered_once
     @contextmanager
-    def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> Iterator[Lease]:
+    def lease(self, ttl_s: Duration = 10.0, *, on_lost: OnLost | None = None) -> Iterator[Lease]:
         """Create a lease, and keep it alive until the end of the `with`. Keys that were put with it are deleted then,
         or about `ttl_s` after this process dies, and later if the cluster has no leader. `on_lost` is called in
         another thread if the lease is lost.
@@ -482,8 +513,8 @@ class Client(BaseClient[V]):
         self,
         name: str,
         *,
-        ttl_s: float = 10.0,
-        wait_s: float | None = None,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
         owner: str | None = None,
         on_lost: OnLost | None = None,
     ) -> Iterator[Lock]:
@@ -502,8 +533,8 @@ class Client(BaseClient[V]):
         name: str,
         candidate: str,
         *,
-        ttl_s: float = 10.0,
-        wait_s: float | None = None,
+        ttl_s: Duration = 10.0,
+        wait_s: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> Iterator[Lock]:
         """Wait until `candidate` is elected leader, and step down at the end of the `with`. The lock's token serves as
@@ -566,6 +597,16 @@ class HistoricalView(Generic[V]):
         """Return the values of those keys that existed, all at one revision. This takes one request per key."""
         return self._client._call(HistoryCalls(self._client._calls).values(keys, self._moment), "get_many")
 
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        keys_only: Literal[False] = False,
+    ) -> ScanIterator[V]: ...  # fmt: skip
+    @overload
+    def scan(
+        self, prefix: str | None = None, *, start: str = "", end: str = "", limit: int | None = None,
+        keys_only: bool,
+    ) -> ScanIterator[V | None]: ...  # fmt: skip
     def scan(
         self,
         prefix: str | None = None,
@@ -574,7 +615,7 @@ class HistoricalView(Generic[V]):
         end: str = "",
         limit: int | None = None,
         keys_only: bool = False,
-    ) -> ScanIterator[V]:
+    ) -> ScanIterator[Any]:
         """Iterate over the entries of a range in key order. The scan survives the failure of a node."""
         span = range_of(prefix, start, end)
         return ScanIterator(self._client, HistoryCalls(self._client._calls).pages(span, self._moment, limit, keys_only))
@@ -586,7 +627,7 @@ class ScanIterator(BaseScanIterator[V]):
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Entry[V]:
+    def __next__(self) -> ExistingEntry[V]:
         while not self._rows:
             if self._pages.is_exhausted:
                 raise StopIteration

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections import deque
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Generic, Protocol, Self
 
 from vaultdb.client._core.revisions.history import ChangePages
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.base import V, exclusive, take_first
+from vaultdb.client.environment import FilePath
 from vaultdb.client.values import Change
 from vaultdb.files import change_csv
 
@@ -19,6 +22,10 @@ class TextFile(Protocol):
 
     def write(self, text: str, /) -> object:
         """Write the text. The result is ignored."""
+
+
+def _opened(file: TextFile | FilePath) -> AbstractContextManager[TextFile]:
+    return open(file, "w", encoding="utf-8", newline="") if isinstance(file, str | os.PathLike) else nullcontext(file)
 
 
 class _BaseChangeIterator(Uncopyable, Generic[V]):
@@ -73,15 +80,16 @@ class ChangeIterator(_BaseChangeIterator[V]):
             raise StopIteration
         return take_first(self._changes, self._decode)
 
-    def write_csv(self, file: TextFile) -> int:
-        """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
-        number. Values are written as they are stored, without the codec.
+    def write_csv(self, file: TextFile | FilePath) -> int:
+        """Write a header and the remaining changes to a path, or to a text file that was opened with `newline=""`, and
+        return their number. Values are written as they are stored, without the codec.
         """
         self._fill()
-        file.write(change_csv.HEADER)
-        count = 0
-        while self._fill():
-            count += self._write_buffered(file)
+        with _opened(file) as output:
+            output.write(change_csv.HEADER)
+            count = 0
+            while self._fill():
+                count += self._write_buffered(output)
         return count
 
     def _fill(self) -> bool:
@@ -101,15 +109,16 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
             raise StopAsyncIteration
         return take_first(self._changes, self._decode)
 
-    async def write_csv(self, file: TextFile) -> int:
-        """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
-        number.
+    async def write_csv(self, file: TextFile | FilePath) -> int:
+        """Write a header and the remaining changes to a path, or to a text file that was opened with `newline=""`, and
+        return their number.
         """
         await self._fill()
-        file.write(change_csv.HEADER)
-        count = 0
-        while await self._fill():
-            count += self._write_buffered(file)
+        with _opened(file) as output:
+            output.write(change_csv.HEADER)
+            count = 0
+            while await self._fill():
+                count += self._write_buffered(output)
         return count
 
     async def _fill(self) -> bool:

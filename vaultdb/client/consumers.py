@@ -18,6 +18,7 @@ from vaultdb.client._core.reading.ranges import read_range
 from vaultdb.client._core.reading.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client._core.requests import (
     Comparison,
+    Duration,
     Get,
     KeyRange,
     Operation,
@@ -94,7 +95,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
     _reader: TapeReader
 
     def __init__(
-        self, client: Any, prefix: str, name: str, ttl_s: float, wait_s: float | None, owner: str | None
+        self, client: Any, prefix: str, name: str, ttl_s: Duration, wait_s: Duration | None, owner: str | None
     ) -> None:
         if not isinstance(name, str) or not name or "/" in name:
             raise BadRequest(f"a consumer's name must be a non-empty str without a slash, not {name!r}")
@@ -175,7 +176,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
         self._move_to(number - 1)
         self._reader.cluster = previous.cluster
 
-    def _poll(self, limit: int, wait_s: float | None) -> Steps[_Peeked | None]:
+    def _poll(self, limit: int, wait_s: Duration | None) -> Steps[_Peeked | None]:
         """Wait for the next entries, but do not move the position. Return None if there are none."""
         limit = integer_of("limit must be a positive integer", limit, least=1)
         now_ns = self._calls.executor.now_ns
@@ -398,7 +399,7 @@ class Consumer(BaseConsumer[V]):
             self._lock._abandon(error)
             raise
 
-    def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+    def poll(self, limit: int = 1_000, *, wait_s: Duration | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none arrived
         within `wait_s`, or if the consumer is closed.
 
@@ -464,7 +465,7 @@ class AsyncConsumer(BaseConsumer[V]):
         self._held = AsyncExitStack()
         self._activating = asyncio.Lock()
 
-    async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+    async def poll(self, limit: int = 1_000, *, wait_s: Duration | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
         await self.__aenter__()
         while peeked := await self._client._call(self._poll(limit, wait_s), "poll"):

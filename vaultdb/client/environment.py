@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from vaultdb.net.tls import Trust
 
 FilePath = str | os.PathLike[str]
-CertFiles = str | tuple[str, str]
+"""The name of a file."""
+CertFiles = FilePath | tuple[FilePath, FilePath]
 """A client certificate: one file that also contains the key, or a pair of files."""
 
 NODES_VARIABLE = "VAULTDB_NODES"
@@ -29,7 +30,7 @@ NAME_VARIABLE = "VAULTDB_CLIENT_NAME"
 
 
 def nodes_or_default(
-    nodes: str | Sequence[str] | None, cacert: str | None = None, cert: CertFiles | None = None
+    nodes: str | Sequence[str] | None, cacert: FilePath | None = None, cert: CertFiles | None = None
 ) -> tuple[list[tuple[str, int]], Trust | None]:
     """Return the node addresses and the TLS settings. Raises ConfigInvalid.
 
@@ -52,7 +53,8 @@ def nodes_or_default(
     from vaultdb.net.tls import Trust  # imported late: ssl takes as long to load as the rest of the client
 
     cert = cert or os.environ.get(CERT_VARIABLE) or ""
-    return addresses_of(chosen), Trust(ca_file, *((cert,) if isinstance(cert, str) else cert))
+    files = (cert,) if isinstance(cert, str | os.PathLike) else cert
+    return addresses_of(chosen), Trust(ca_file and os.fspath(ca_file), *(os.fspath(one or "") for one in files))
 
 
 def nodes_of_environment() -> str:

@@ -14,6 +14,7 @@ from vaultdb.client._core.requests import (
     Append,
     Comparison,
     Delete,
+    Duration,
     Get,
     Last,
     Operation,
@@ -109,7 +110,7 @@ class Key:
         """A comparison that holds if the key does not exist."""
         return Comparison(self._name, "exists", "=", False)
 
-    def put(self, value: Any, *, ttl_s: float | None = None, lease: Any = None) -> Operation:
+    def put(self, value: Any, *, ttl_s: Duration | None = None, lease: Any = None) -> Operation:
         """Set the key's value. The key expires after `ttl_s` seconds or with `lease`, if either is given."""
         return Put(self._name, _copied(value), ttl_ms_of(ttl_s), lease_of(lease))
 
@@ -129,7 +130,7 @@ class Key:
         """
         return increment_of(self._name, by, min, max, _log)._replace(key=self._name)
 
-    def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
+    def append(self, value: Any, *, ttl_s: Duration | None = None) -> Operation:
         """Append `value` to the tape (a sequence of numbered keys) whose prefix is this key."""
         prefix_of(self._name)
         return Append(self._name, _copied(value), ttl_ms_of(ttl_s))
@@ -178,7 +179,7 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
     return [comparison._replace(operand=operand)]
 
 
-def ttl_ms_of(ttl_s: float | None) -> int | None:
+def ttl_ms_of(ttl_s: Duration | None) -> int | None:
     """Convert a time to live to milliseconds, at least 1. None stays None. Raises BadRequest."""
     return None if ttl_s is None else max(round(1000 * seconds_of("ttl_s", ttl_s)), 1)
 

@@ -20,7 +20,7 @@ from weakref import WeakSet
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import CheckHealth, Delete, PutMany, Txn, key_of, seconds_of
+from vaultdb.client._core.requests import CheckHealth, Delete, Duration, PutMany, Txn, key_of, seconds_of
 from vaultdb.client._core.runtime import blocks, forks, retry_log
 from vaultdb.client._core.sending.executor import BACKOFF_S_MIN
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
@@ -59,7 +59,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
     """
 
     def __init__(
-        self, client: Any, ttl_s: float | None, max_delay_s: float | None, new_waiter: Callable[[], Waiter]
+        self, client: Any, ttl_s: Duration | None, max_delay_s: Duration | None, new_waiter: Callable[[], Waiter]
     ) -> None:
         self.written = 0
         """The number of values that are known to be committed."""
@@ -147,7 +147,7 @@ class BaseFeed(blocks.Uncopyable, Generic[V]):
         if sender is not None:
             sender.set()
 
-    def _flush(self, timeout_s: float | None) -> Steps[int]:
+    def _flush(self, timeout_s: Duration | None) -> Steps[int]:
         timeout_s = self._calls.timeout_s if timeout_s is None else seconds_of("timeout_s", timeout_s)
         self._check()
         if self._settled < self._puts:
@@ -328,7 +328,7 @@ def _warn_at_exit() -> None:
 class Feed(BaseFeed[V]):
     """Writes the latest value of each key in the background. `Client.feed` provides it."""
 
-    def flush(self, *, timeout_s: float | None = None) -> int:
+    def flush(self, *, timeout_s: Duration | None = None) -> int:
         """Wait until each value that was put before this call, or a newer value of its key, is committed or dropped.
         Return the revision of the feed's last commit, or 0 if there is none.
 
@@ -342,7 +342,7 @@ class Feed(BaseFeed[V]):
 class AsyncFeed(BaseFeed[V]):
     """The asyncio version of Feed. Only `flush` is awaited."""
 
-    async def flush(self, *, timeout_s: float | None = None) -> int:
+    async def flush(self, *, timeout_s: Duration | None = None) -> int:
         """Wait until the values that were put so far are committed or dropped, and return the last revision."""
         revision: int = await self._client._call(self._flush(timeout_s), "flush")
         return revision

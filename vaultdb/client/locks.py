@@ -16,6 +16,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Container
+from datetime import timedelta
 from numbers import Real
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -24,6 +25,7 @@ from vaultdb.client._core.calls import ClientCalls, lock_rewrites
 from vaultdb.client._core.reading.ranges import ResumingWatcher
 from vaultdb.client._core.requests import (
     Comparison,
+    Duration,
     Get,
     GrantLease,
     KeepLease,
@@ -103,8 +105,9 @@ class Lease(blocks.Uncopyable):
         """The seconds until the lease expires unless it is renewed, by the client's clock."""
         return max(self._expires_ns - self._executor.now_ns(), 0) / NS_PER_S
 
-    def release(self, timeout_s: float = math.inf) -> Any:
+    def release(self, timeout_s: Duration = math.inf) -> Any:
         """Give up the lease or lock before the end of its `with` block. With AsyncClient, await the result."""
+        timeout_s = timeout_s.total_seconds() if isinstance(timeout_s, timedelta) else timeout_s
         if not isinstance(timeout_s, Real | float):
             raise BadRequest(f"timeout_s must be a number of seconds, not {timeout_s!r}")
         return self._client._release(self, self._release(float(timeout_s)))
@@ -136,7 +139,6 @@ class Lease(blocks.Uncopyable):
             yield from self._grant(ClientCalls(self._executor, calls.codec, timeout_s=max(left_s, pause_s)))
 
     def _grant(self, calls: ClientCalls[Any]) -> Steps[None]:
-        self.ttl_s = seconds_of("ttl_s", self.ttl_s)
         expires_ns = self._executor.now_ns() + int(self.ttl_s * NS_PER_S)
         answer = yield from calls.write(GrantLease(max(round(1000 * self.ttl_s), 1)))
         self.id, self._expires_ns, self._process = str(answer.result), expires_ns, forks.process()
@@ -268,7 +270,7 @@ def acquire_lock(
     calls: ClientCalls[Any],
     name: str,
     owner: str,
-    wait_s: float | None,
+    wait_s: Duration | None,
     current: Callable[[], object] = threading.current_thread,
     prepare: Callable[[], Steps[None]] | None = None,
 ) -> Steps[None]:

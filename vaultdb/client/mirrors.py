@@ -24,7 +24,7 @@ from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
 from vaultdb.client._core.reading.identity import ClusterIdentity
 from vaultdb.client._core.reading.ranges import CHECK_S, ResumingWatcher, read_range
-from vaultdb.client._core.requests import KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
+from vaultdb.client._core.requests import Duration, KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
 from vaultdb.client._core.runtime import callbacks, forks, retry_log
 from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.sending.executor import BACKOFF_S_MAX
@@ -122,7 +122,7 @@ class MirrorState(Generic[V]):
         """
         return self._proofs.now_ns() - self._fresh_ns <= bound_s * NS_PER_S or self.staleness_s <= bound_s
 
-    def start(self, bound_s: float | None) -> Steps[None]:
+    def start(self, bound_s: Duration | None) -> Steps[None]:
         """Load the range. If a maximum staleness is set, also catch up with the writes made meanwhile, so that the
         first read is not refused. The callback is not called for those writes. Raises BadRequest if the maximum is
         invalid.
@@ -271,7 +271,7 @@ class MirrorState(Generic[V]):
         return event
 
     @contextmanager
-    def waiting(self, revision: int, timeout_s: float | None, wake: Callable[[], object]) -> Iterator[float]:
+    def waiting(self, revision: int, timeout_s: Duration | None, wake: Callable[[], object]) -> Iterator[float]:
         """Register a caller that waits for the mirror to reach `revision`. `wake` is called once the mirror has reached
         it, or has stopped updating.
 
@@ -342,10 +342,11 @@ class Mirror(Mapping[str, V]):
     raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
     """
 
-    def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
+    def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: Duration | None) -> None:
         self._state = state
         self._stop = stop
-        self._max_staleness_s = None if max_staleness_s is None else float(max_staleness_s)
+        bound_s = max_staleness_s.total_seconds() if isinstance(max_staleness_s, timedelta) else max_staleness_s
+        self._max_staleness_s = None if bound_s is None else float(bound_s)
         self._process = forks.process()
         self._must_warn = False
         """Whether the mirror has been closed, and has not been read since."""
@@ -400,7 +401,7 @@ class Mirror(Mapping[str, V]):
             raise combined_error(errors, snapshot)
         return snapshot
 
-    def wait(self, revision: int, *, timeout_s: float | None = None) -> None:
+    def wait(self, revision: int, *, timeout_s: Duration | None = None) -> None:
         """Wait until the mirror includes the write that returned `revision`: `mirror.wait(client.put(key, value))`.
 
         Raises TooStale after `timeout_s`, which defaults to that of the client, and Lost if the mirror is closed first.
@@ -484,7 +485,7 @@ class _Values(ValuesView[V]):
 class AsyncMirror(Mirror[V]):
     """The mirror of an AsyncClient. It is read like any mirror, and only `wait` is awaited."""
 
-    async def wait(self, revision: int, *, timeout_s: float | None = None) -> None:  # type: ignore[override]
+    async def wait(self, revision: int, *, timeout_s: Duration | None = None) -> None:  # type: ignore[override]
         """Wait until the mirror includes the write that returned `revision`. Raises the errors of `Mirror.wait`."""
         from vaultdb.client._core.runtime.event_loops import (
             LoopEvent,  # Programs with a blocking client do not load asyncio.

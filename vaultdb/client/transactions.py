@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
-from vaultdb.client._core.requests import UNBOUNDED, Delete, SingleWrite, given_keys, integer_of, key_of
+from vaultdb.client._core.requests import UNBOUNDED, Delete, Duration, SingleWrite, given_keys, integer_of, key_of
 from vaultdb.client._core.runtime import callbacks, forks, tracing
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.runtime.threads import ThreadEvent
@@ -51,7 +51,7 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         self._original: BaseTransaction[Any] | None = None
         """The transaction whose `using` returned this one. The reference shows that it is still in use."""
 
-    def put(self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None) -> None:
+    def put(self, key: str, value: V, *, ttl_s: Duration | None = None, lease: Any = None) -> None:
         """Set a key. It is deleted after `ttl_s`, or when its lease ends."""
         self._add("tx.put()", self._calls.put(key, value, ttl_s, lease, None))
 
@@ -72,7 +72,7 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         """
         self._add("tx.increment()", self._calls.increment(key, by, min, max))
 
-    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> None:
+    def append(self, prefix: str, value: V, *, ttl_s: Duration | None = None) -> None:
         """Append a value to a tape. The commit assigns its number, so this transaction cannot read the entry."""
         self._add("tx.append()", self._calls.append(prefix, value, ttl_s))
 

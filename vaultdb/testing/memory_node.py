@@ -29,7 +29,7 @@ from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes, Recheck
-from vaultdb.client._core.requests import seconds_of
+from vaultdb.client._core.requests import Duration, seconds_of
 from vaultdb.client._core.sending.nodes import DEFAULT_PORT
 from vaultdb.client._transport import in_memory
 from vaultdb.config import ApiSettings, StorageSettings
@@ -117,7 +117,7 @@ class MemoryNode:
         app.wsgi_app = bridged(app.wsgi_app, self._handler_of, self._call_in_loop)  # type: ignore[method-assign, assignment]
         return app
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Duration) -> None:
         """Move the node's clock forward at once, as if all programs had been idle meanwhile.
 
         Keys and leases that expire in that time are gone when this returns. Mirrors are older by that time until

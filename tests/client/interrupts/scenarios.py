@@ -29,6 +29,7 @@ def single(operations, call):
 
 
 single("Client.get Client.using", lambda client, key, _: client.using(read="session").get(key))
+single("Client.ping", lambda client, *_: client.ping())
 single("Client.entry", lambda client, key, _: client.entry(key))
 single("Client.get_many", lambda client, key, _: client.get_many([key, "other"]))
 single("Client.snapshot", lambda client, key, _: client.snapshot(key))

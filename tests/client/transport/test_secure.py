@@ -27,7 +27,7 @@ from vaultdb.client._core.reading import ranges
 from vaultdb.client._core.requests import Batch
 from vaultdb.client._transport.error_decoder import decode_error
 from vaultdb.client.admin import ClusterAdmin
-from vaultdb.errors import ConfigInvalid, Unavailable
+from vaultdb.errors import ConfigInvalid, Unauthorized, Unavailable
 from vaultdb.files.records import ImportRecord
 from vaultdb.net import tokens
 from vaultdb.net.tls import Trust
@@ -240,6 +240,12 @@ def test_top_reloads_the_token(rotation: TokenRotator, monkeypatch: pytest.Monke
     with pytest.raises(EOFError):
         asyncio.run(top._show(clients, tokens.TokenSource(None), 1, as_json=False))
     assert sent[0] != sent[1] == rotation.file.read_text()
+
+
+def test_ping_checks_the_token(secure: tuple[str, str], rotation: TokenRotator) -> None:
+    assert Client(secure[0], cacert=secure[1], token_file=rotation.file).ping()
+    with pytest.raises(Unauthorized):
+        Client(secure[0], cacert=secure[1], token="vault_wrong").ping()
 
 
 def test_mistakes_with_a_token_file_are_reported(rotation: TokenRotator) -> None:

@@ -20,7 +20,7 @@ from vaultdb.errors import Incomplete, VaultError
 if TYPE_CHECKING:
     from vaultdb.client._core.requests import Read
     from vaultdb.client._core.revisions.history import Moment
-    from vaultdb.client.blocking import Client
+    from vaultdb.client.blocking import Client, ScanIterator
 
 _TERMINAL_ENTRIES = 100
 _COUNTED_MAX = 10_000
@@ -235,7 +235,9 @@ def scan(
     wanted = shown if limit or shown is None else shown + 1
     reader = client.using(read=_read_level(stale))
     if moment is None:
-        entries = reader.scan(prefix, start=start, end=end, limit=wanted, reverse=reverse, keys_only=keys_only)
+        entries: ScanIterator[Any] = reader.scan(
+            prefix, start=start, end=end, limit=wanted, reverse=reverse, keys_only=keys_only
+        )
     elif reverse:
         raise click.UsageError("--reverse cannot be combined with --at.")
     else:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -16,14 +17,17 @@ from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_
 from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher, read_range
 from vaultdb.client._core.requests import (
     Append,
+    CheckHealth,
     Comparison,
     DeleteRange,
+    Duration,
     Get,
     GetMany,
     Increment,
     KeyRange,
     KeyState,
     Last,
+    ListMembers,
     NodeReply,
     Operation,
     Put,
@@ -48,12 +52,12 @@ from vaultdb.client._core.requests import (
     value_of,
 )
 from vaultdb.client._core.sending.amounts import WholeAmount
-from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.executor import RequestExecutor, RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BUILT_IN, BYTES, DECIMAL, Codec, codec_of, reads_decimal_text, reads_decimals
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
-from vaultdb.errors import BadRequest, Incomplete, NotANumber, Unreadable, VaultError
+from vaultdb.errors import BadRequest, Forbidden, Incomplete, NotANumber, Unreadable, VaultError
 from vaultdb.runtime.interrupts import raise_if_foreign
 
 V = TypeVar("V")
@@ -75,7 +79,7 @@ class ClientCalls(Generic[V]):
     """Builds requests and decodes results with one set of options: codec, read level and timeout."""
 
     def __init__(
-        self, executor: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
+        self, executor: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: Duration = 30.0
     ) -> None:
         """Raises BadRequest if an option is invalid."""
         self.executor = executor
@@ -145,7 +149,7 @@ class ClientCalls(Generic[V]):
         decoder = ValueDecoder(self.codec)
         return decoder.checked({key: decoder.decode(key, value) for key, value in values.items() if value is not None})
 
-    def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
+    def put(self, key: str, value: V, ttl_s: Duration | None, lease: Any, if_revision: int | None) -> Put:
         put = Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
         return put if lease is None else _note_rewrite(put)
 
@@ -167,7 +171,7 @@ class ClientCalls(Generic[V]):
             return increment._replace(by=WholeAmount(by))
         return increment
 
-    def append(self, prefix: str, value: V, ttl_s: float | None) -> Append:
+    def append(self, prefix: str, value: V, ttl_s: Duration | None) -> Append:
         return Append(prefix_of(prefix), self.encode(value), ttl_ms_of(ttl_s))
 
     # Calls that return steps. Writes encode their values at once, before the first step.
@@ -178,7 +182,14 @@ class ClientCalls(Generic[V]):
     def write(self, request: WriteRequest, *, once: bool = True) -> Steps[NodeReply]:
         return self.executor.write_in_order(request, self.timeout_s, once=once)
 
-    def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
+    def ping(self) -> Steps[bool]:
+        budget = RetryBudget(self.executor, self.timeout_s)
+        with suppress(Forbidden):  # The health check needs no token, so it would not notice an invalid one.
+            yield from self.executor.read_with_node(ListMembers(), budget)
+        yield from self.executor.read_with_node(CheckHealth("ready"), budget)
+        return True
+
+    def put_many(self, values: Mapping[str, V], ttl_s: Duration | None, lease: Any) -> Steps[int]:
         if not isinstance(values, Mapping):
             raise BadRequest(f"put_many takes a dictionary of keys and values, not {type(values).__name__}")
         request = PutMany(keys_of(values), self._encode_all(values.values()), ttl_ms_of(ttl_s), lease_of(lease))

@@ -9,6 +9,7 @@ as an enum, differently.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import timedelta
 from decimal import Decimal
 from math import isfinite
 from numbers import Integral, Real
@@ -20,11 +21,14 @@ from vaultdb import decimals, limits
 from vaultdb.client._core.runtime.retry_log import RetryLog
 from vaultdb.errors import BadRequest, TooLarge, shown
 
+Duration = float | timedelta
+"""A number of seconds, or a timedelta."""
+
 
 class Bounded(NamedTuple):
     """The read level `bounded`: includes every write that was committed at least `max_staleness_ms` ago."""
 
-    max_staleness_ms: int
+    max_staleness_ms: int | timedelta
 
 
 Read = Literal["linearizable", "session", "stale"] | Bounded
@@ -543,11 +547,13 @@ def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int
 
 
 def seconds_of(what: str, seconds: object, *, least: str = "positive") -> float:
-    """Validate and return a number of seconds, which may have a NumPy type. Zero is rejected if `least` is "positive",
-    and accepted if it is "non-negative". Raises BadRequest.
+    """Validate and return a number of seconds, which may have a NumPy type or be a timedelta. Zero is rejected if
+    `least` is "positive", and accepted if it is "non-negative". Raises BadRequest.
     """
     if type(seconds) is int or type(seconds) is float:
         number = seconds
+    elif isinstance(seconds, timedelta):
+        number = seconds.total_seconds()
     elif isinstance(seconds, Integral):  # NumPy's durations are Integral in any unit, but have no `__index__`.
         number = integer_of(f"{what} must be a {least} number of seconds", seconds)
     else:
@@ -564,7 +570,9 @@ def read_of(read: Read) -> Read:
     if isinstance(read, Bounded):
         if type(bound := read.max_staleness_ms) is int and bound >= 0:
             return read
-        if (text := formatted(bound)).isdecimal():
+        if (
+            text := formatted(bound // timedelta(milliseconds=1) if isinstance(bound, timedelta) else bound)
+        ).isdecimal():
             return Bounded(int(text))
         raise BadRequest(f"max_staleness_ms must be a non-negative integer, not {bound!r}")
     raise BadRequest(f"unknown read level {read!r}; use {', '.join(map(repr, LEVELS))} or Bounded(max_staleness_ms)")

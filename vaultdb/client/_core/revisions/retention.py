@@ -5,7 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import HistoryRequest, NodeReply, boundary_of, integer_of, key_of, seconds_of
+from vaultdb.client._core.requests import (
+    Duration,
+    HistoryRequest,
+    NodeReply,
+    boundary_of,
+    integer_of,
+    key_of,
+    seconds_of,
+)
 from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.values import RetentionRule
@@ -22,7 +30,7 @@ def rules(calls: ClientCalls[Any]) -> Steps[list[RetentionRule]]:
     ]
 
 
-def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: int | None) -> Steps[NodeReply]:
+def set_rule(calls: ClientCalls[Any], prefix: str, age_s: Duration | None, count: int | None) -> Steps[NodeReply]:
     query: dict[str, str | int] = {"prefix": boundary_of("a prefix", prefix)}
     if age_s is not None:
         query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
