@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TextIO
 
 from vaultdb.errors import ConfigInvalid
+from vaultdb.runtime.clock import monotonic_ns
 
 VARIABLE = "VAULTDB_TOKEN"
 FILE_VARIABLE = "VAULTDB_TOKEN_FILE"
@@ -106,8 +107,8 @@ def checked(token: str | None) -> str:
 class TokenSource:
     """Holds the token that a program sends to nodes, and reloads it when a node rejects it."""
 
-    has_changed = False
-    """Whether the token has ever been replaced."""
+    changed_ns: int | None = None
+    """When the token was last replaced, on the monotonic clock, or None if it never was."""
     _file = _configured_file = ""
 
     def __init__(
@@ -132,7 +133,7 @@ class TokenSource:
         """Return the token, after reading it again if it came from the environment or a file."""
         with contextlib.suppress(ConfigInvalid):  # the file may be written at this moment
             if self._is_found and (token := self._load()) and token != self.token:
-                self.token, self.has_changed = token, True
+                self.token, self.changed_ns = token, monotonic_ns()
         return self.token
 
     def is_replaced(self, refused: str) -> bool:

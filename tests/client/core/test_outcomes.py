@@ -13,9 +13,11 @@ from vaultdb.client import BYTES
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.requests import Batch, Increment, NodeReply
 from vaultdb.client._core.revisions import retention
+from vaultdb.client._core.sending import ports
 from vaultdb.client._transport.error_decoder import decode_error
 from vaultdb.errors import BadRequest, NotFound, Rejected, Unauthorized, Undecided, Unknown, VaultError
 from vaultdb.net.tokens import TokenSource
+from vaultdb.runtime.clock import deadline_after_ms
 
 STORED = {
     "precondition_failed",
@@ -75,11 +77,16 @@ def test_a_retried_removal_of_a_rule_reports_whether_the_rule_existed() -> None:
         remove()
 
 
-@pytest.mark.parametrize(("has_changed", "refusals", "attempts"), [(False, 1, 1), (True, 1, 2), (True, 3, 2)])
-def test_a_new_token_is_given_up_only_if_a_majority_refuses_it(has_changed: bool, refusals: int, attempts: int) -> None:
+@pytest.mark.parametrize(
+    ("age_s", "refusals", "attempts"), [(None, 1, 1), (7_200, 1, 2), (7_200, 3, 2), (0, 5, 6)], ids=str
+)
+def test_a_new_token_is_given_up_only_if_a_majority_has_had_time_to_learn_it(
+    monkeypatch: pytest.MonkeyPatch, age_s: int | None, refusals: int, attempts: int
+) -> None:
+    monkeypatch.setattr(ports, "TOKEN_DELAY_MS", 3_600_000)
     cluster = Cluster(answering(*[Unauthorized("not known") for _ in range(refusals)], NodeReply(1, 1)))
     login = cluster.executor.ports._login = TokenSource("new")
-    login.has_changed = has_changed
+    login.changed_ns = None if age_s is None else deadline_after_ms(-1000 * age_s)
     with nullcontext() if attempts > refusals else pytest.raises(Unauthorized):
         cluster.run(cluster.executor.write(WRITE, 30))
     assert names(cluster) == names(cluster)[:1] * attempts

@@ -368,7 +368,8 @@ class RequestExecutor:
                     node.answered_ns = now_ns()
                 is_permanent = error.retry_after_s is None and (error.is_answer or unknown is None)
                 if is_permanent and isinstance(error, Unauthorized) and self.ports.has_new_token():
-                    refusing |= {node}  # A node that lags may not know the new token yet, but a majority does.
+                    if not self.ports.is_token_spreading:
+                        refusing |= {node}  # A node that lags may not know the new token, but a majority does.
                     is_permanent = 2 * len(refusing) > len(self.nodes.all)
                 if is_permanent:
                     if unknown and _is_write(request, write_id) and (final := final_error(error, unknown)) is not error:
@@ -382,7 +383,8 @@ class RequestExecutor:
                 unknown = error if isinstance(error, Unknown) else unknown
                 if attempts is not None:
                     attempts.unknown = unknown
-                node_error = error if error.is_answer else node_error
+                if error.is_answer:  # A token that was refused on the way is not what makes the call fail.
+                    node_error = Unavailable(str(error)) if isinstance(error, Unauthorized) else error
                 if isinstance(error, Untrusted):
                     untrusted |= {node}
                     if len(untrusted) == len(self.nodes.all) and unknown is None:

@@ -27,9 +27,11 @@ from vaultdb.client._core.sending.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.steps import SendStep, Steps
 from vaultdb.errors import BadRequest, Unauthorized, Unavailable
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
+from vaultdb.runtime.clock import ms_until
 
 CONNECT_TIMEOUT_S = 5.0
 """The timeout for a connection that is made in the background."""
+TOKEN_DELAY_MS = 1_000
 _HTTP_ONLY = {ListMembers, CheckHealth, HistoryRequest}
 _SPECIAL = {WatchRequest, ScanPage, Txn, *_HTTP_ONLY}
 """The requests that cannot always use the Redis protocol."""
@@ -109,7 +111,12 @@ class PortSelector:
     def has_new_token(self) -> bool:
         """Return whether the client's token has ever been replaced, after reading its file again."""
         self._login.reload()
-        return self._login.has_changed
+        return self._login.changed_ns is not None
+
+    @property
+    def is_token_spreading(self) -> bool:
+        """Whether the token is so new that even healthy nodes may not have applied its creation yet."""
+        return self._login.changed_ns is not None and ms_until(self._login.changed_ns) > -TOKEN_DELAY_MS
 
     def _should_try(self, native: NodePort, request: Request) -> bool:
         if type(request) not in _SPECIAL:
