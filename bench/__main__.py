@@ -102,6 +102,7 @@ GROUPS = {
         "tape": Benchmark("chaos.presets.tape", "appends to a tape and consumes it, while leaders and consumers fail"),
         "redis-lock": Benchmark("chaos.presets.redis_lock", "holds a redis-py lock while leaders are killed"),
         "redis-transactions": Benchmark("chaos.presets.redis_transactions", "uses WATCH while leaders are killed"),
+        "secure-clients": Benchmark("chaos.presets.secure_clients", "rotates tokens and cancels calls, over TLS"),
     },
     "Evaluation": {
         "scorecard": Benchmark(
