@@ -12,9 +12,10 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from examples.common import arguments, client_of
+from examples.common import arguments, client_of, until_outage
 from vaultdb import Client
 from vaultdb.client import Key, Lease
+from vaultdb.errors import LeaseNotFound, Undecided
 
 
 def add(client: Client[str], queue: str, name: str, text: str) -> None:
@@ -48,7 +49,7 @@ def do_next(client: Client[str], queue: str, worker: str, do: Callable[[str, str
         is_same = Key(job.key).revision == job.revision  # the job has not been replaced by another of the same name
         claimed = client.txn(is_same, claim.missing, then=claim.put(worker, lease=lease))
         if claimed:
-            do(name, job.value or "")
+            do(name, job.value)
             is_mine = claim.revision == claimed.revision
             client.txn(is_mine, then=[Key(job.key).delete(), claim.delete()])
             return True
@@ -70,7 +71,9 @@ def main() -> None:
         print(f"{options.names[0]} does {name}", flush=True)
         time.sleep(3)
 
-    work(client, "example", options.names[0], do)
+    while True:
+        with until_outage(LeaseNotFound, Undecided):  # The end of the lease withdraws an undecided claim.
+            work(client, "example", options.names[0], do)
 
 
 if __name__ == "__main__":

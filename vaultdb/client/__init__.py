@@ -13,6 +13,7 @@
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
     _failover.py                   sends such requests to one node after another
+    _unclosed.py                   reuses and closes the sessions of clients that are not closed
 
 A call passes through three private packages: `_batching` combines it with concurrent calls, `_core` chooses a node and
 retries, and `_transport` sends the bytes.
@@ -27,15 +28,15 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.requests import Bounded, Comparison, Operation, Read
+    from vaultdb.client._core.requests import Bounded, Comparison, Duration, Operation, Read
     from vaultdb.client._core.revisions.history import Moment
     from vaultdb.client.asynchronous import AsyncClient, AsyncHistoricalView, AsyncScanIterator, AsyncWatchIterator
     from vaultdb.client.batches import BatchBuilder, PendingResult
     from vaultdb.client.blocking import Client, HistoricalView, ScanIterator, WatchIterator
     from vaultdb.client.changes import AsyncChangeIterator, ChangeIterator, TextFile
-    from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
+    from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, model_codec
     from vaultdb.client.consumers import AsyncConsumer, BaseConsumer, Consumer, Through
-    from vaultdb.client.environment import CertFiles
+    from vaultdb.client.environment import CertFiles, FilePath
     from vaultdb.client.expressions import Key, Operand
     from vaultdb.client.feeds import AsyncFeed, Feed
     from vaultdb.client.locks import Lease, Lock, OnLost
@@ -89,10 +90,12 @@ __all__ = [
     "ConsumerStatus",
     "Difference",
     "DiskUsage",
+    "Duration",
     "Entry",
     "Event",
     "ExistingEntry",
     "Feed",
+    "FilePath",
     "HistoricalView",
     "History",
     "Key",
@@ -119,18 +122,19 @@ __all__ = [
     "UsageEntry",
     "Version",
     "WatchIterator",
+    "model_codec",
 ]
 
 _MODULES = {
     "_core.revisions.history": ("Moment",),
-    "_core.requests": ("Bounded", "Comparison", "Operation", "Read"),
+    "_core.requests": ("Bounded", "Comparison", "Duration", "Operation", "Read"),
     "asynchronous": ("AsyncClient", "AsyncHistoricalView", "AsyncScanIterator", "AsyncWatchIterator"),
     "batches": ("BatchBuilder", "PendingResult"),
     "blocking": ("Client", "HistoricalView", "ScanIterator", "WatchIterator"),
     "changes": ("AsyncChangeIterator", "ChangeIterator", "TextFile"),
-    "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
+    "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec", "model_codec"),
     "consumers": ("AsyncConsumer", "BaseConsumer", "Consumer", "Through"),
-    "environment": ("CertFiles",),
+    "environment": ("CertFiles", "FilePath"),
     "expressions": ("Key", "Operand"),
     "feeds": ("AsyncFeed", "Feed"),
     "locks": ("Lease", "Lock", "OnLost"),

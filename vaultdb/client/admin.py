@@ -10,14 +10,17 @@ import contextlib
 import http.client
 import json
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
+from vaultdb.client._core.requests import Duration
 from vaultdb.client._failover import Address, Failover, summary
 from vaultdb.client._transport.error_decoder import decode_http_error
 from vaultdb.errors import ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, Unknown, VaultError
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
+from vaultdb.net.tokens import Token, TokenSource
 
 if TYPE_CHECKING:
     from vaultdb.client.node_http import NodeHttpClient
@@ -42,16 +45,21 @@ class ClusterAdmin:
     """
 
     def __init__(
-        self, addresses: Sequence[tuple[str, int]], *, timeout_s: float, trust: Trust | None = None, token: str = ""
+        self,
+        addresses: Sequence[tuple[str, int]],
+        *,
+        timeout_s: Duration,
+        trust: Trust | None = None,
+        token: Token = "",
     ) -> None:
         """`addresses` are the hosts and HTTP ports of nodes. `timeout_s` applies to each node, and should be longer
         than the node's own request timeout. `trust` is None if the nodes do not use TLS.
         """
         self._trust = trust
-        self._token = tokens.checked(token)
+        self._token = token if isinstance(token, TokenSource) else tokens.checked(token)
         self._headers = [("Connection", "close")]
         self._addresses = addresses
-        self._timeout_s = timeout_s
+        self._timeout_s = timeout_s.total_seconds() if isinstance(timeout_s, timedelta) else timeout_s
 
     def members(self, *, stale: bool = False) -> Document:
         """Return the members as the leader knows them or, with `stale`, as the responding node does."""

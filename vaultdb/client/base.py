@@ -7,23 +7,24 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self
 from weakref import WeakValueDictionary
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.reading.ranges import Paginator, ResumingWatcher
-from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
+from vaultdb.client._core.requests import Duration, GetMany, RawEvent, Read, SingleRequest, seconds_of
 from vaultdb.client._core.runtime.background import BackgroundRunner
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.sending.executor import RequestExecutor
-from vaultdb.client._core.steps import Steps
+from vaultdb.client._core.steps import Steps, WaitStep
 from vaultdb.client._core.transactions import scopes
-from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.client._unclosed import SessionOwner
 from vaultdb.client.codecs import BYTES, Codec
-from vaultdb.client.environment import CertFiles, nodes_or_default
+from vaultdb.client.environment import CertFiles, FilePath, nodes_or_default
 from vaultdb.client.locks import L, OnLost
-from vaultdb.client.values import Entry, Event
+from vaultdb.client.values import Event, ExistingEntry
 from vaultdb.errors import BadRequest, Unreadable
 from vaultdb.net.tokens import TokenSource
 from vaultdb.runtime.interrupts import raise_if_foreign
@@ -52,6 +53,7 @@ class BaseClient(Generic[V]):
 
     _Pool: Any
     _Batcher: Any
+    _execute: Any
     _current: Callable[[], object]
     """Returns the current thread or task."""
 
@@ -61,11 +63,13 @@ class BaseClient(Generic[V]):
         *,
         codec: Codec[V] = BYTES,  # type: ignore[assignment]
         read: Read = "linearizable",
-        timeout_s: float = 30.0,
+        timeout_s: Duration = 30.0,
         token: str | None = None,
-        cacert: str | None = None,
+        token_file: FilePath | None = None,
+        cacert: FilePath | None = None,
         cert: CertFiles | None = None,
         joint_puts: bool = False,
+        tracing: object = False,
     ) -> None:
         """Create a client. Nothing is sent until the first call.
 
@@ -74,33 +78,41 @@ class BaseClient(Generic[V]):
 
         `codec` is the type of the values: BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON or your own Codec. `read`
         is the consistency level of reads. `timeout_s` applies to each call, including all its retries. `token` defaults
-        to the variable VAULTDB_TOKEN, or to the contents of the file that VAULTDB_TOKEN_FILE names.
+        to the contents of `token_file`, to the variable VAULTDB_TOKEN, or to the file that VAULTDB_TOKEN_FILE names. A
+        file is read again when a node rejects its token.
 
         `cacert` is a PEM file with the certificate authorities to trust; the default is the variable VAULTDB_CACERT. It
         turns TLS on. So does "https://host:port", which without `cacert` uses the system's authorities. `cert` is the
         client certificate: one file that also contains the key, or a pair of files. The default is VAULTDB_CERT.
 
         With `joint_puts`, concurrent plain puts may be merged into one transaction, with one revision and one watch
-        event. That is several times faster.
+        event. That is several times faster. `tracing` is True or an OpenTelemetry TracerProvider.
         """
-        connection_args = (*nodes_or_default(nodes, cacert, cert), TokenSource(token), joint_puts)
+        login = token if isinstance(token, TokenSource) else TokenSource(token, file=token_file)
+        connection_args = (*nodes_or_default(nodes, cacert, cert), login, joint_puts)
         self.__setstate__((connection_args, (codec, read, timeout_s)))
+        if tracing:
+            self._calls.executor.observer.start_tracing(tracing)
         if nodes is None:
             _default_clients[id(self)] = self
 
-    def __getstate__(self) -> tuple[Any, Any]:
+    def __getstate__(self) -> tuple[Any, ...]:
         calls = self._calls
-        return self._connection_args, (calls.codec, calls.read_level, calls.timeout_s)
+        state = self._connection_args, (calls.codec, calls.read_level, calls.timeout_s)
+        return (*state, True) if calls.executor.observer.is_tracing else state  # A provider cannot be pickled.
 
-    def __setstate__(self, state: tuple[Any, Any]) -> None:
-        self._connection_args, options = state
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        self._connection_args, options, *tracing = state
         addresses, trust, login, joint_puts = self._connection_args
-        executor = RequestExecutor(addresses, login=login, age_ns=in_memory.clock_of(addresses[0][0]))
+        self._session_owner = SessionOwner(addresses, trust, login)
+        executor = self._session_owner.executor
+        if tracing:
+            executor.observer.start_tracing(True)
         self._calls: ClientCalls[V] = ClientCalls(executor, *options)
         self._transport = self._Pool(trust, login)
         self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)
 
-    def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
+    def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: Duration | None) -> Self:
         """Return a client with different options that shares this client's connections."""
         other, calls = object.__new__(type(self)), self._calls
         other.__dict__ |= self.__dict__
@@ -114,18 +126,24 @@ class BaseClient(Generic[V]):
         """Return separate connections, for a thread that works independently of any call or event loop."""
         return BlockingConnectionPool(self._transport._trust, self._transport._login)
 
-    def _new_lease(self, kind: type[L], ttl_s: float, on_lost: OnLost | None) -> L:
+    def _new_lease(self, kind: type[L], ttl_s: Duration, on_lost: OnLost | None) -> L:
         """Return a lease that has not been granted yet, so that it has an owner before anything is sent."""
         lease = kind(self._calls.executor, "", 0, 0, on_lost)
-        lease.ttl_s, lease._client = ttl_s, self
+        lease.ttl_s, lease._client = seconds_of("ttl_s", ttl_s), self
         return lease
 
     def _submit(self, request: SingleRequest) -> Any:
         """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
         awaitable.
         """
-        scopes.warn_if_inside(self._calls.executor)
+        scopes.warn_if_inside(executor := self._calls.executor)
+        if executor.observer.is_tracing:
+            name = "get" if type(request) is GetMany else type(request).__name__.lower()
+            return self._execute(executor.observer.call(name, self._submission(request)))
         return self._batcher.submit(request, self._calls.timeout_s)
+
+    def _submission(self, request: SingleRequest) -> Steps[Any]:
+        return (yield WaitStep(partial(self._batcher.submit, request), self._calls.timeout_s))
 
 
 @contextmanager
@@ -137,11 +155,12 @@ def redirect_default_clients(address: str) -> Iterator[None]:
     replacements: dict[RequestExecutor, BaseClient[Any]] = {}
     try:
         for client in _default_clients.copy().values():
-            (_, _, *others), options = BaseClient.__getstate__(client)
+            (_, _, *others), options, *_ = BaseClient.__getstate__(client)
             executor = client._calls.executor
             if executor not in replacements:  # Clients from `using` keep sharing the order of their writes.
                 replacements[executor] = object.__new__(type(client))
                 replacements[executor].__setstate__(((*nodes_or_default(address), *others), options))
+                vars(replacements[executor]._calls.executor.observer).update(vars(executor.observer))
             attributes = vars(replacements[executor]._with_options(*options))
             originals.append((client, {name: getattr(client, name) for name in attributes}))
             vars(client).update(attributes)
@@ -209,8 +228,8 @@ class BaseScanIterator(Uncopyable, Generic[V]):
         elif self._stop_keeper is not None and self._pages.is_exhausted:
             self._stop_keeper()
 
-    def _decode(self, row: tuple[str, bytes, int]) -> Entry[V]:
-        entry: Entry[V] = self._client._calls.row(self._pages, *row)
+    def _decode(self, row: tuple[str, bytes, int]) -> ExistingEntry[V]:
+        entry: ExistingEntry[V] = self._client._calls.row(self._pages, *row)
         return entry
 
 

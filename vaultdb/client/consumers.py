@@ -18,6 +18,7 @@ from vaultdb.client._core.reading.ranges import read_range
 from vaultdb.client._core.reading.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client._core.requests import (
     Comparison,
+    Duration,
     Get,
     KeyRange,
     Operation,
@@ -48,7 +49,6 @@ from vaultdb.errors import (
     Unavailable,
     Unreadable,
     Untrusted,
-    VaultError,
     shown,
 )
 from vaultdb.runtime.clock import NS_PER_S
@@ -95,7 +95,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
     _reader: TapeReader
 
     def __init__(
-        self, client: Any, prefix: str, name: str, ttl_s: float, wait_s: float | None, owner: str | None
+        self, client: Any, prefix: str, name: str, ttl_s: Duration, wait_s: Duration | None, owner: str | None
     ) -> None:
         if not isinstance(name, str) or not name or "/" in name:
             raise BadRequest(f"a consumer's name must be a non-empty str without a slash, not {name!r}")
@@ -144,18 +144,18 @@ class BaseConsumer(Uncopyable, Generic[V]):
             with suppress(Forbidden):
                 found: Any = (yield from self._calls.read(Get(earlier))).result
                 self._key = earlier if found.revision else self._key
-        yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current)
-        key = Key(self._key, codec=BYTES)
-        # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
-        read = [key.get(), Key(self.prefix).last_number()]
-        try:
+        key, revision, position = Key(self._key, codec=BYTES), 0, 0
+
+        def load() -> Steps[None]:
+            nonlocal revision, position
+            # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
+            read = [key.get(), Key(self.prefix).last_number()]
             stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
-            position = _checked_position(self._key, stored.value)
-        except VaultError:
-            yield from self._lock._release()
-            raise
+            revision, position = stored.revision, _checked_position(self._key, stored.value)
+
+        yield from acquire_lock(self._lock, self._calls, self._key, *self._lock_options, self._client._current, load)
         self._move_to(position)
-        self._stored_revision, self._stored_position = stored.revision, position
+        self._stored_revision, self._stored_position = revision, position
 
     def _move_to(self, position: int) -> None:
         self._reader = TapeReader(self._calls, self.prefix, position)
@@ -176,7 +176,7 @@ class BaseConsumer(Uncopyable, Generic[V]):
         self._move_to(number - 1)
         self._reader.cluster = previous.cluster
 
-    def _poll(self, limit: int, wait_s: float | None) -> Steps[_Peeked | None]:
+    def _poll(self, limit: int, wait_s: Duration | None) -> Steps[_Peeked | None]:
         """Wait for the next entries, but do not move the position. Return None if there are none."""
         limit = integer_of("limit must be a positive integer", limit, least=1)
         now_ns = self._calls.executor.now_ns
@@ -391,7 +391,7 @@ class Consumer(BaseConsumer[V]):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._held = ExitStack()
-        self._block = contextmanager(self._client._keep_alive)(self._lock, self._activate())
+        self._block = contextmanager(self._client._keep_alive)(self._lock, self._activate(), "consume")
         """Kept here too, because an interrupted ExitStack would leave it to the garbage collector."""
         try:
             self._held.enter_context(self._block)
@@ -399,14 +399,14 @@ class Consumer(BaseConsumer[V]):
             self._lock._abandon(error)
             raise
 
-    def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+    def poll(self, limit: int = 1_000, *, wait_s: Duration | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none arrived
         within `wait_s`, or if the consumer is closed.
 
         Raises Unavailable if stored entries cannot be read within `wait_s` or 5 s, whichever is longer, or if no node
         has been reachable for the client's timeout.
         """
-        while peeked := self._client._run(self._poll(limit, wait_s)):
+        while peeked := self._client._call(self._poll(limit, wait_s), "poll"):
             if self._advance(peeked):
                 entries: list[TapeEntry[V]] = peeked.entries
                 return entries
@@ -424,12 +424,12 @@ class Consumer(BaseConsumer[V]):
         Raises Lost, and changes nothing, if another process has taken over. After Undecided, reads, seeks and commits
         raise Lost, because only a new consumer can find out where to continue.
         """
-        outcome: Outcome = self._client._run(self._commit(compare, then, through))
+        outcome: Outcome = self._client._call(self._commit(compare, then, through), "commit")
         return outcome
 
     def seek(self, number: int) -> None:
         """Continue reading at the entry with this number. The stored position changes only with the next commit."""
-        self._client._run(self._seek(number))
+        self._client._call(self._seek(number), "seek")
 
     def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another thread."""
@@ -465,10 +465,10 @@ class AsyncConsumer(BaseConsumer[V]):
         self._held = AsyncExitStack()
         self._activating = asyncio.Lock()
 
-    async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+    async def poll(self, limit: int = 1_000, *, wait_s: Duration | None = None) -> list[TapeEntry[V]]:
         """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
         await self.__aenter__()
-        while peeked := await self._client._run(self._poll(limit, wait_s)):
+        while peeked := await self._client._call(self._poll(limit, wait_s), "poll"):
             if self._advance(peeked):
                 entries: list[TapeEntry[V]] = peeked.entries
                 return entries
@@ -485,13 +485,13 @@ class AsyncConsumer(BaseConsumer[V]):
         read, then = self.position, self._calls.listed(then)
         await until_awaited()
         await self.__aenter__()
-        outcome: Outcome = await self._client._run(self._commit(compare, then, through, read))
+        outcome: Outcome = await self._client._call(self._commit(compare, then, through, read), "commit")
         return outcome
 
     async def seek(self, number: int) -> None:
         """Continue reading at the entry with this number. The stored position changes only with the next commit."""
         await self.__aenter__()
-        await self._client._run(self._seek(number))
+        await self._client._call(self._seek(number), "seek")
 
     async def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another task."""
@@ -509,7 +509,7 @@ class AsyncConsumer(BaseConsumer[V]):
     async def __aenter__(self) -> Self:
         async with self._activating:
             if not self._stored_revision and not self._is_closed:
-                await self._held.enter_async_context(self._client._keep_alive(self._lock, self._activate()))
+                await self._held.enter_async_context(self._client._keep_alive(self._lock, self._activate(), "consume"))
                 if self._is_closed:  # by another task, while this one waited for the lock
                     await self.close()
         return self

@@ -3,7 +3,9 @@
 A lock is a key that is bound to a lease, and is only created if it does not exist. Its revision is the fencing token.
 examples/locks.py uses the same key, so its locks and these exclude each other.
 
-A waiting client reads the key and watches it from that revision, so it cannot miss a release.
+A waiting client reads the key and watches it from that revision, so it cannot miss a release. A release wakes all
+waiters. Those that have lost a race pause for a random time before they read the key again, so that most of them find
+it taken and write nothing.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Container
+from datetime import timedelta
 from numbers import Real
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -22,6 +25,7 @@ from vaultdb.client._core.calls import ClientCalls, lock_rewrites
 from vaultdb.client._core.reading.ranges import ResumingWatcher
 from vaultdb.client._core.requests import (
     Comparison,
+    Duration,
     Get,
     GrantLease,
     KeepLease,
@@ -38,17 +42,23 @@ from vaultdb.client._core.requests import (
     text_of,
 )
 from vaultdb.client._core.runtime import blocks, callbacks, forks, retry_log
-from vaultdb.client._core.sending.executor import RequestExecutor
+from vaultdb.client._core.sending.executor import BACKOFF_S_MAX, RequestExecutor, RetryBudget
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.expressions import Key
-from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Undecided, VaultError
+from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Untrusted, VaultError
 from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.interrupts import raise_if_foreign
 
 OnLost = Callable[[], object]
 """A function without arguments, which is called when a lease or lock is lost."""
 L = TypeVar("L", bound="Lease")
 
 _REWRITES_MAX = 10_000
+_PAUSE_GROWTH = 4
+"""Each lost race multiplies a waiter's longest pause by this factor, starting from the duration of its attempt."""
+_PAUSE_DECAY = 0.95
+"""Each pause shortens the later ones by this factor, so that newer waiters do not keep overtaking an old one."""
+_PAUSE_S_MAX = 1.0
 GRACE_S = 2.0
 """How long after `wait_s` the nodes may still answer, so that even `wait_s=0` survives a leader election."""
 
@@ -88,15 +98,16 @@ class Lease(blocks.Uncopyable):
             raise Lost(f"{self} is no longer held")
 
     def __str__(self) -> str:
-        return f"the lease {self.id}"
+        return "the lease"  # This appears in logs, and anyone who knows the id can revoke the lease.
 
     @property
     def left_s(self) -> float:
         """The seconds until the lease expires unless it is renewed, by the client's clock."""
         return max(self._expires_ns - self._executor.now_ns(), 0) / NS_PER_S
 
-    def release(self, timeout_s: float = math.inf) -> Any:
+    def release(self, timeout_s: Duration = math.inf) -> Any:
         """Give up the lease or lock before the end of its `with` block. With AsyncClient, await the result."""
+        timeout_s = timeout_s.total_seconds() if isinstance(timeout_s, timedelta) else timeout_s
         if not isinstance(timeout_s, Real | float):
             raise BadRequest(f"timeout_s must be a number of seconds, not {timeout_s!r}")
         return self._client._release(self, self._release(float(timeout_s)))
@@ -105,14 +116,29 @@ class Lease(blocks.Uncopyable):
         """Renew the lease now, which the client also does in the background. Raises Lost if it is no longer held. With
         AsyncClient, await the result.
         """
-        return self._client._run(self._renew())
+        return self._client._call(self._renew(), "keep_alive")
 
     def end(self) -> None:
         """Stop renewing the lease, and let it expire."""
         self._is_ended, self._needs_revoking = True, False
 
+    @property
+    def _is_renewable(self) -> bool:
+        """Whether enough time is left for the first renewal. Only then is a new lease handed to the program."""
+        return self.left_s > self.ttl_s / 4
+
+    def _acquire(self, calls: ClientCalls[Any]) -> Steps[None]:
+        """Get a lease, and replace it if an outage has used up most of its time."""
+        budget = RetryBudget(self._executor, calls.timeout_s)
+        yield from self._grant(calls)
+        while not self._is_renewable:
+            if (pause_s := budget.backoff_s()) is None:
+                raise Unavailable(f"the lease ran out before it was confirmed, because ttl_s={self.ttl_s} is too short")
+            left_s = (budget.deadline_ns - self._executor.now_ns()) / NS_PER_S - pause_s
+            yield SleepStep(pause_s)
+            yield from self._grant(ClientCalls(self._executor, calls.codec, timeout_s=max(left_s, pause_s)))
+
     def _grant(self, calls: ClientCalls[Any]) -> Steps[None]:
-        self.ttl_s = seconds_of("ttl_s", self.ttl_s)
         expires_ns = self._executor.now_ns() + int(self.ttl_s * NS_PER_S)
         answer = yield from calls.write(GrantLease(max(round(1000 * self.ttl_s), 1)))
         self.id, self._expires_ns, self._process = str(answer.result), expires_ns, forks.process()
@@ -244,62 +270,97 @@ def acquire_lock(
     calls: ClientCalls[Any],
     name: str,
     owner: str,
-    wait_s: float | None,
+    wait_s: Duration | None,
     current: Callable[[], object] = threading.current_thread,
+    prepare: Callable[[], Steps[None]] | None = None,
 ) -> Steps[None]:
     """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit, unless the holder is
     the `current` thread or task of an interactive session; a program may have arranged for another one to release it.
-    Raises Taken, or Unavailable if the cluster does not answer in time.
+    Raises Taken, or Unavailable if there is a limit and the cluster does not answer in time.
+
+    `prepare` runs while the lock is held. If too little of the lease is left after it, everything starts again.
     """
     key = key_of(f"lock/{formatted(name)}")
     owner = text_of(f"the owner of the lock {name!r}", owner)
     wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
-    while True:
+
+    def attempt() -> Steps[bool]:
+        if lock._is_ended and lock._needs_revoking:  # An earlier attempt may have created the key, or still may.
+            with contextlib.suppress(LeaseNotFound):
+                yield from calls.executor.read(RevokeLease(lock.id), wait.calls().timeout_s)
+            lock.end()
         answer = yield from wait.calls().read(Get(key))
         assert isinstance(answer.result, KeyState)
-        if answer.result.value is not None:
-            holder = answer.result.value.decode(errors="replace")
-            own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
-            if own is not None and own.is_held:
-                reason += ", which is this process (close the earlier consumer, or leave the earlier `with` block)"
-            if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
-                wait.limit_s = retry_log.QUIET_S if own and own.is_held and own._user is current() else math.inf
-            if wait.left_s <= 0:
-                raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
-            yield from wait.until_free(answer.revision, reason)
-            continue
+        if answer.result.value is None:
+            return (yield from _try_lock(lock, wait, owner, prepare))
+        holder = answer.result.value.decode(errors="replace")
+        own, reason = _own_locks.get((key, answer.result.revision, holder)), f"{key} is held by {holder}"
+        is_caller = own is not None and own.is_held and own._user is current()
+        if own is not None and own.is_held:
+            advice = " (close the earlier consumer, or leave the earlier `with` block)"
+            reason += f", which is this process{advice if is_caller else ''}"
+        if wait_s is None and hasattr(sys, "ps1"):  # The holder may be about to pass it to another thread.
+            wait.limit_s = retry_log.QUIET_S if is_caller else math.inf
+        if wait.left_s <= 0:
+            raise Taken(f"cannot acquire the lock, because {reason}").naming(key=key, holder=holder)
+        yield from wait.until_free(answer.revision, reason)
+        return False
+
+    with contextlib.closing(wait):
+        while True:
+            try:
+                if (yield from attempt()):
+                    break
+            except VaultError as error:
+                raise_if_foreign(error)
+                if wait.limit_s != math.inf or error.retry_after_s is None or isinstance(error, Untrusted):
+                    if not isinstance(error, Unavailable):  # Otherwise the lock might stay taken until it expires.
+                        yield from lock._release(GRACE_S / 2 if error.retry_after_s else wait.calls().timeout_s)
+                    raise
+                lock._is_ended = True
+                wait.log(f"{key} cannot be acquired at present: {error}")
+                yield SleepStep(BACKOFF_S_MAX)
+    lock._user = current()
+    _own_locks[key, lock.token, owner] = lock
+
+
+def _try_lock(lock: Lock, wait: _LockWait, owner: str, prepare: Callable[[], Steps[None]] | None) -> Steps[bool]:
+    """Try to create the lock's key. The lease of a lost race is used again, unless it is due for renewal."""
+    key, now_ns = wait.key, lock._executor.now_ns
+    if not lock._needs_revoking or lock.left_s < 2 / 3 * lock.ttl_s:
         yield from lock._grant(wait.calls())
-        try:
-            attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
-        except LeaseNotFound as error:
-            reason = (
-                f"the lease for {key} expired before the lock was acquired, because ttl_s={lock.ttl_s} is too short"
-            )
-            if wait.left_s + GRACE_S <= 0:
-                raise Unavailable(reason) from error
-            wait.log(reason)
-            continue
-        except Undecided:  # Otherwise the lock might stay taken until its lease expires.
-            yield from lock._release(GRACE_S / 2)
-            raise
+    started_ns = now_ns()
+    with contextlib.suppress(LeaseNotFound):
+        attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
         assert isinstance(attempt.result, TxnReply)
-        if attempt.result.succeeded:
-            lock.key, lock.token, lock._user = key, attempt.revision, current()
-            lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
-            _own_locks[key, lock.token, owner] = lock
-            return
-        yield from lock._release(wait.calls().timeout_s)
+        if not attempt.result.succeeded:
+            wait.lost_race((now_ns() - started_ns) / NS_PER_S)
+            return False
+        lock.key, lock.token = key, attempt.revision
+        lock._rewrites = lock_rewrites.setdefault((key, lock.id), deque(maxlen=_REWRITES_MAX))
+        if prepare is not None:
+            yield from prepare()
+        if lock._is_renewable:
+            return True
+    reason = f"the lease for {key} ran out while it was being acquired, because ttl_s={lock.ttl_s} is too short"
+    if wait.left_s + GRACE_S <= 0:
+        raise Unavailable(reason)
+    wait.log(reason)
+    lock._is_ended = True
+    return False
 
 
 class _LockWait:
-    """Keeps the requests that acquire a lock within `wait_s`, and logs the reason for a long wait."""
+    """Keeps the requests that acquire a lock within `wait_s`, watches its key, and logs why a wait is long."""
 
     def __init__(self, calls: ClientCalls[Any], key: str, wait_s: float) -> None:
         self._calls = calls
-        self._key = key
+        self.key = key
         self.limit_s = wait_s
         self._started_ns = calls.executor.now_ns()
-        self._is_logged = False
+        self._is_logged = self._has_waited = False
+        self._watcher: ResumingWatcher | None = None
+        self._pause_s_max = 0.0
 
     @property
     def _elapsed_s(self) -> float:
@@ -321,20 +382,36 @@ class _LockWait:
             limit = "without a time limit" if self.limit_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
             retry_log.warn("%s; waiting %s", reason, limit)
 
-    def until_free(self, revision: int, reason: str) -> Steps[None]:
-        """Wait until the key is deleted, time runs out, or the watch loses its node. The watch starts right after
-        `revision`, at which the key existed, so no release is missed.
+    def lost_race(self, attempt_s: float) -> None:
+        """Widen the range of the pauses. A race before the first wait does not count, because two processes that start
+        together have one, and the standby must take over at once.
         """
-        watch = WatchRequest(KeyRange.of_key(self._key), revision + 1)
-        watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
+        if self._has_waited:
+            self._pause_s_max = min(_PAUSE_GROWTH * max(self._pause_s_max, attempt_s), _PAUSE_S_MAX)
+
+    def until_free(self, revision: int, reason: str) -> Steps[None]:
+        """Wait until the key has been deleted and a random pause has passed, or until time runs out or the watch loses
+        its node. The watch covers everything after `revision`, at which the key existed, so no release is missed.
+        """
+        if self._watcher is None or self._watcher.stream is None:
+            watch = WatchRequest(KeyRange.of_key(self.key), revision + 1)
+            self._watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
+        watcher, self._has_waited = self._watcher, True
         try:
             while (left_s := self.left_s) > 0:
                 self.log(reason)
                 watcher.take_s = min(watcher.take_s, left_s)
                 events = yield from watcher.next()
-                if watcher.stream is None or any(value is None for event in events for _, value in event.changes):
+                if any(value is None for one in events if one.revision > revision for _, value in one.changes):
+                    break
+                if watcher.stream is None:
                     return
         except Compacted:
-            return
-        finally:
             watcher.close()
+        if (pause_s := min(self._calls.executor.generator.uniform(0, self._pause_s_max), self.left_s)) > 0:
+            self._pause_s_max *= _PAUSE_DECAY
+            yield SleepStep(pause_s)
+
+    def close(self) -> None:
+        if self._watcher is not None:
+            self._watcher.close()

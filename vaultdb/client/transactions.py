@@ -10,8 +10,8 @@ from typing import Any, Generic, TypeVar
 from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core.calls import ClientCalls, range_of
 from vaultdb.client._core.decoder import ValueDecoder
-from vaultdb.client._core.requests import UNBOUNDED, Delete, SingleWrite, given_keys, integer_of, key_of
-from vaultdb.client._core.runtime import callbacks, forks
+from vaultdb.client._core.requests import UNBOUNDED, Delete, Duration, SingleWrite, given_keys, integer_of, key_of
+from vaultdb.client._core.runtime import callbacks, forks, tracing
 from vaultdb.client._core.runtime.blocks import Uncopyable
 from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.steps import AwaitStep, Steps, WaitStep
@@ -51,7 +51,7 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         self._original: BaseTransaction[Any] | None = None
         """The transaction whose `using` returned this one. The reference shows that it is still in use."""
 
-    def put(self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None) -> None:
+    def put(self, key: str, value: V, *, ttl_s: Duration | None = None, lease: Any = None) -> None:
         """Set a key. It is deleted after `ttl_s`, or when its lease ends."""
         self._add("tx.put()", self._calls.put(key, value, ttl_s, lease, None))
 
@@ -72,7 +72,7 @@ class BaseTransaction(unfinished.ScopeHolder, Uncopyable, Generic[V]):
         """
         self._add("tx.increment()", self._calls.increment(key, by, min, max))
 
-    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> None:
+    def append(self, prefix: str, value: V, *, ttl_s: Duration | None = None) -> None:
         """Append a value to a tape. The commit assigns its number, so this transaction cannot read the entry."""
         self._add("tx.append()", self._calls.append(prefix, value, ttl_s))
 
@@ -351,7 +351,7 @@ def _start(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter
     unfinished.track_dropped_coroutines()
     if (outer := scopes.running(calls.executor)) is None:
         scopes.warn_if_inside(calls.executor)
-        return _run_new(calls, call, new_waiter)
+        return calls.executor.observer.call("transact", _run_new(calls, call, new_waiter))
     if (innermost := scopes.innermost.get()) and innermost.executor is not calls.executor:
         calls.executor.retry_log.warn_once(
             "this transaction is nested in another client's, so its writes are repeated whenever that one is retried"
@@ -362,6 +362,8 @@ def _start(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter
 
 def _run_new(calls: ClientCalls[Any], call: _Call, new_waiter: Callable[[], Waiter]) -> Steps[_Ending]:
     attempt = yield from TransactCall(calls, new_waiter).run(call)
+    if attempt.error is not None and calls.executor.observer.is_tracing:
+        tracing.current.get()[0].failed(attempt.error)
     return attempt.result, attempt.error
 
 

@@ -5,11 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import HistoryRequest, NodeReply, boundary_of, integer_of, key_of, seconds_of
+from vaultdb.client._core.requests import (
+    Duration,
+    HistoryRequest,
+    NodeReply,
+    boundary_of,
+    integer_of,
+    key_of,
+    seconds_of,
+)
 from vaultdb.client._core.sending.executor import RetryBudget
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.values import RetentionRule
-from vaultdb.errors import NotFound
+from vaultdb.errors import NotFound, Undecided
 
 _ROUTE = "/retention"
 
@@ -22,7 +30,7 @@ def rules(calls: ClientCalls[Any]) -> Steps[list[RetentionRule]]:
     ]
 
 
-def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: int | None) -> Steps[NodeReply]:
+def set_rule(calls: ClientCalls[Any], prefix: str, age_s: Duration | None, count: int | None) -> Steps[NodeReply]:
     query: dict[str, str | int] = {"prefix": boundary_of("a prefix", prefix)}
     if age_s is not None:
         query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
@@ -42,9 +50,11 @@ def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
     before: Any = (yield from calls.executor.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
     try:
         yield from calls.executor.read_with_node(removal, budget)
-    except NotFound:
-        if all(rule["prefix"] != prefix for rule in before["rules"]):
+    except (NotFound, Undecided) as error:
+        if not isinstance(refusal := error.__cause__ if isinstance(error, Undecided) else error, NotFound):
             raise
+        if all(rule["prefix"] != prefix for rule in before["rules"]):
+            raise refusal from None
 
 
 def purge(calls: ClientCalls[Any], key: str) -> Steps[NodeReply]:

@@ -1,7 +1,7 @@
 """Executes requests: chooses a node, and retries on others until there is a result. This module does no I/O.
 
 A write is retried under the same WriteId until a node reports its outcome, so it happens at most once. It raises
-`Undecided` only if the timeout expires, or its token or session stops being valid, while the outcome is unknown.
+`Undecided` only if the timeout expires, or a retry is refused for good, while the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from vaultdb.client._core.requests import (
     DeleteRange,
     Get,
     GetMany,
+    HistoryRequest,
     KeepLease,
     KeepSession,
     ListMembers,
@@ -47,6 +48,7 @@ from vaultdb.client._core.sending.batch_retries import (
     Attempts,
     BatchSender,
     TxnSupport,
+    final_error,
     final_results,
     has_written,
     undecided,
@@ -61,7 +63,6 @@ from vaultdb.client._core.steps import SleepStep, Steps, WaitStep, resumable
 from vaultdb.errors import (
     BadRequest,
     Busy,
-    Forbidden,
     Rejected,
     SessionNotFound,
     Unauthorized,
@@ -100,18 +101,19 @@ leader, and needs a read lease or the leader's confirmation for linearizable rea
 immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
-_CLOSE_TIMEOUT_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 _TIMEOUT_S_MIN = 0.001
+_NO_NODES = frozenset[NodeEndpoint]()
 
 
 class _ProcessState:
     """The executor's state that a forked child must not share with its parent."""
 
-    def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int]) -> None:
+    def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int], sessions: SessionPool | None = None) -> None:
         self.process = forks.process()
         self.order = WriteOrder(now_ns)
         self.read_router = read_router
-        self.sessions = SessionPool(uuid.uuid4().hex)
+        self.sessions = sessions or SessionPool(uuid.uuid4().hex)
         self.lock = threading.RLock()  # reentrant, because a signal handler may make a call
 
 
@@ -128,14 +130,16 @@ class RequestExecutor:
         generator: random.Random | None = None,
         now_ns: Callable[[], int] = clock.boot_ns,
         age_ns: Callable[[], int] | None = None,
+        sessions: SessionPool | None = None,
     ) -> None:
         """`age_ns` is the clock that measures how stale a mirror (a local copy of a key range) is. The default is
-        `now_ns`.
+        `now_ns`. `sessions` are those that another executor of this process has opened.
         """
         self.generator = generator or random.Random()
         self.nodes = NodeSelector(addresses, self.generator)
         self.now_ns = now_ns
         self.ports = PortSelector(now_ns, login)
+        self.observer = self.ports.observer
         self.revision = 0
         """The highest revision seen in any reply. It is the minimum revision for reads at the level `session`."""
         self.proofs = FreshnessProofs(age_ns or now_ns)
@@ -147,7 +151,7 @@ class RequestExecutor:
         self._get_timeout, self._write_timeout = AdaptiveTimeout(), AdaptiveTimeout()
         self._calls = 0
         self._next_discovery_ns = 0
-        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
+        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns, sessions)
         self.write_order: Callable[[], WriteOrder] = lambda: self._process_state().order
         """Returns the WriteOrder that keeps the caller's writes to each key in sequence. AsyncClient replaces this
         function, so that each event loop has its own WriteOrder.
@@ -254,9 +258,14 @@ class RequestExecutor:
 
         return BatchSender(request, write_id, send, self.txn_support).run()
 
-    def close_sessions(self) -> Steps[None]:
+    def open_sessions(self) -> SessionPool | None:
+        """Return the sessions that this process has opened, or None if there are none. This takes no lock."""
+        state = self._state
+        return state.sessions if state.process == forks.process() and not state.sessions.is_empty else None
+
+    def close_sessions(self, timeout_s: float = CLOSE_TIMEOUT_S) -> Steps[None]:
         """Close the idle sessions. Later writes open new ones. This gives up quickly, because sessions also expire."""
-        budget = RetryBudget(self, _CLOSE_TIMEOUT_S)
+        budget = RetryBudget(self, timeout_s)
         for session in self._process_state().sessions.take_idle():
             for _ in self.nodes.all:
                 if (now_ns := self.now_ns()) >= budget.deadline_ns:
@@ -330,7 +339,7 @@ class RequestExecutor:
         if started_ns >= budget.deadline_ns:
             raise undecided(unknown) if unknown else Unavailable("the call timed out before the request was sent")
         node_error: VaultError | None = None
-        untrusted: set[NodeEndpoint] = set()
+        untrusted = refusing = _NO_NODES
         budget.node = None
         calls_before, adaptive = self._policy(request, write_id)
         while True:
@@ -347,32 +356,42 @@ class RequestExecutor:
                 node.in_flight.add(budget)
                 answer = yield from self.ports.send(node, request, write_id, early_s or budget.timeout_s(started_ns))
                 if type(request) is Batch:
-                    answer = final_results(request, answer, unknown)
+                    answer = final_results(request, answer, unknown, self.ports.has_new_token)
+            except GeneratorExit:  # The call was cancelled or interrupted.
+                usual_s = ATTEMPT_TIMEOUT_S_MIN * (1.0 if adaptive is None else adaptive.share)
+                if node.abandoned(started_ns, now_ns()) > usual_s * clock.NS_PER_S:
+                    self._avoid(node, request, int(ATTEMPT_TIMEOUT_S_MIN * clock.NS_PER_S))
+                raise
             except VaultError as error:
                 raise_if_foreign(error)
-                if unknown is not None and write_id is not None and _ignores_earlier_attempts(error):
-                    raise undecided(unknown, error) from error
-                if error.retry_after_s is None and (error.is_answer or unknown is None):
+                if error.is_answer:
+                    node.answered_ns = now_ns()
+                is_permanent = error.retry_after_s is None and (error.is_answer or unknown is None)
+                if is_permanent and isinstance(error, Unauthorized) and self.ports.has_new_token():
+                    if not self.ports.is_token_spreading:
+                        refusing |= {node}  # A node that lags may not know the new token, but a majority does.
+                    is_permanent = 2 * len(refusing) > len(self.nodes.all)
+                if is_permanent:
+                    if unknown and _is_write(request, write_id) and (final := final_error(error, unknown)) is not error:
+                        raise final from error
                     raise
                 waited_ns = now_ns() - started_ns
                 if adaptive is not None and early_s and waited_ns > 0.9 * early_s * clock.NS_PER_S:
                     adaptive.retries -= 1  # The node is avoided for as long as after a full timeout.
                     waited_ns = int(ATTEMPT_TIMEOUT_S_MIN * clock.NS_PER_S)
-                self.nodes.failed(node, now_ns(), now_ns() - waited_ns)
-                router.failed(node, request)
-                if node.rank < 0:
-                    self._next_discovery_ns = 0
+                self._avoid(node, request, waited_ns)
                 unknown = error if isinstance(error, Unknown) else unknown
                 if attempts is not None:
                     attempts.unknown = unknown
-                node_error = error if error.is_answer else node_error
+                if error.is_answer:  # A token that was refused on the way is not what makes the call fail.
+                    node_error = Unavailable(str(error)) if isinstance(error, Unauthorized) else error
                 if isinstance(error, Untrusted):
-                    untrusted.add(node)
+                    untrusted |= {node}
                     if len(untrusted) == len(self.nodes.all) and unknown is None:
                         raise
                 pause_s = None if is_final and unknown else budget.backoff_s(_reserve_s(node_error))
                 if pause_s is None:
-                    if unknown is not None and (write_id is not None or is_final):
+                    if unknown is not None and (is_final or _is_write(request, write_id)):
                         raise undecided(unknown, node_error) from None
                     if node_error is not None and not isinstance(node_error, Unknown):
                         raise node_error from None
@@ -382,8 +401,9 @@ class RequestExecutor:
                 budget.log_retry(node_error or error)
             else:
                 node.backoff_ms = node.retry_at_ns = 0
+                node.answered_ns = now_ns()
                 if adaptive is not None:
-                    adaptive.answered(now_ns() - started_ns)
+                    adaptive.answered(node.answered_ns - started_ns)
                 router.answered(node, request, started_ns)
                 if answer.revision > self.revision:
                     self._observe_revision(answer.revision)
@@ -392,6 +412,14 @@ class RequestExecutor:
                 node.in_flight.discard(budget)
             yield from resumable(SleepStep(pause_s))
             started_ns = now_ns()
+
+    def _avoid(self, node: NodeEndpoint, request: Request, waited_ns: int) -> None:
+        """Prefer other nodes for a while, because this one has failed to execute a request within `waited_ns`."""
+        now_ns = self.now_ns()
+        self.nodes.failed(node, now_ns, now_ns - waited_ns)
+        self._state.read_router.failed(node, request)
+        if node.rank < 0:
+            self._next_discovery_ns = 0
 
     def _policy(self, request: Any, write_id: WriteId | None) -> tuple[int, AdaptiveTimeout | None]:
         """Return how many calls may be in flight at the preferred node before this request is sent to the next one,
@@ -436,9 +464,9 @@ class RequestExecutor:
         return self._state
 
 
-def _ignores_earlier_attempts(error: VaultError) -> bool:
-    """Return whether this is a permanent refusal that a node sends without looking up the write's stored result."""
-    return isinstance(error, Unauthorized | Forbidden) or ("extension" in error.about and error.retry_after_s is None)
+def _is_write(request: Request, write_id: WriteId | None) -> bool:
+    """Return whether the program must be told if the request may have taken effect."""
+    return write_id is not None or (type(request) is HistoryRequest and request.method != "GET")
 
 
 def _reserve_s(node_error: VaultError | None) -> float:
