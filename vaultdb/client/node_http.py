@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import http.client
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from vaultdb import limits
+from vaultdb.client._core.runtime.threads import ThreadEvent
 from vaultdb.client._core.sending.nodes import NodeEndpoint
+from vaultdb.client._core.steps import run
+from vaultdb.client._transport import resolver
 from vaultdb.client._transport.blocking_connections import BlockingConnection
 from vaultdb.client._transport.error_decoder import decode_http_error, extension_error
 from vaultdb.client._transport.http_format import RawResponse
@@ -194,7 +197,8 @@ class NodeHttpClient(BaseNodeHttpClient):
         if self._connection is None or not self._connection.is_usable():
             self.close()
             try:
-                self._connection = BlockingConnection(self._port, self._wire, self._trust, self._timeout_s)
+                addresses = run(resolver.resolve(self._port.node, self._timeout_s, ThreadEvent), cast(Any, None))
+                self._connection = BlockingConnection(self._port, self._wire, self._trust, self._timeout_s, addresses)
             except Unavailable as error:  # Untrusted is permanent for Client, but callers of this class try other nodes
                 raise Unavailable(str(error)) from error.__cause__
         return self._connection

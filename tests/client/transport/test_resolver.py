@@ -15,6 +15,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
+from vaultdb.client.admin import ClusterAdmin
 from vaultdb.errors import Unavailable
 
 pytestmark = pytest.mark.system
@@ -75,6 +76,13 @@ def test_the_last_known_address_is_used_meanwhile(dns: NameServer, kind: Any) ->
     read(kind, dns.address)
     dns.is_silent = True
     read(kind, dns.address)
+
+
+def test_an_administrative_call_ends_while_its_lookup_still_waits(dns: NameServer) -> None:
+    dns.is_silent = True
+    with pytest.raises(Unavailable):
+        ClusterAdmin([(dns.name, 1)], timeout_s=0.2).members()
+    assert dns.waiting == 1
 
 
 def test_the_address_of_a_deleted_name_is_forgotten(dns: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -47,10 +47,10 @@ class BlockingConnection:
     """A blocking connection to one port of a node, used for one request at a time or for one watch."""
 
     def __init__(
-        self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float, addresses: Sequence[str] = ()
+        self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float, addresses: Sequence[str]
     ) -> None:
         """Connect, and wait for the node's reply to the greeting. Raises Unavailable, or NotNative if the port belongs
-        to another cluster. Without `addresses`, the node's name is resolved here, with no time limit.
+        to another cluster.
         """
         self.sock = _open_socket(port, trust, timeout_s, addresses)
         self.wire = wire
@@ -164,7 +164,7 @@ def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float, addresse
         if (local_socket := in_memory.connect(node.host)) is not None:
             local_socket.settimeout(timeout_s)
             return local_socket
-        sock = hosts.connect_to_any(addresses or [node.dns_name], port.number, timeout_s)
+        sock = hosts.connect_to_any(addresses, port.number, timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock if trust is None else trust.context().wrap_socket(sock, server_hostname=node.host)
     except OSError as error:
