@@ -8,7 +8,9 @@ import os
 import socket
 import ssl
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 import redis
@@ -19,8 +21,9 @@ from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
 from vaultdb.cluster.provisioning.authority import CERTIFICATE_DAYS
 from vaultdb.errors import BadRequest, ConfigInvalid, ExitCode, Unavailable
-from vaultdb.net.certificates import ServerCertificates, seconds_left
+from vaultdb.net.certificates import RELOAD_CHECK_INTERVAL_NS, ServerCertificates, seconds_left
 from vaultdb.net.tls import Trust
+from vaultdb.runtime.clock import monotonic_ns
 
 pytestmark = pytest.mark.system
 
@@ -165,3 +168,11 @@ def test_the_expiry_of_a_certificate_is_known(tmp_path: Path) -> None:
     made_certificates(tmp_path / "other")
     with pytest.raises(ssl.SSLCertVerificationError):
         seconds_left(certificates.context, f"{tmp_path}/other/ca.crt")
+
+
+@pytest.mark.parametrize("client_certs", ["none", "optional", "required"])
+def test_a_valid_certificate_has_no_fault(client_certs: Any, tmp_path: Path) -> None:
+    made_certificates(tmp_path)
+    certificates = ServerCertificates(replace(security_in(tmp_path), client_certs=client_certs), "node0")
+    certificates.sweep(monotonic_ns() + RELOAD_CHECK_INTERVAL_NS)
+    assert certificates.fault is None

@@ -59,6 +59,19 @@ def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: Encry
     assert (refused.returncode, "have changed (security.client_certs" in refused.stderr) == (1, True)
 
 
+@pytest.mark.parametrize("client_certs", ["optional", "required"])
+def test_a_cluster_with_client_certificates_is_healthy_and_can_be_maintained(client_certs: str, tmp_path: Path) -> None:
+    cluster = EncryptedCluster(3, TLS | CURVE, {"security.client_certs": client_certs})
+    cluster.trust = Trust(*(str(cluster.directory / "keys" / name) for name in ("ca.crt", "client.crt", "client.key")))
+    with cluster:
+        for node in range(3):
+            cluster.restart(node)
+            status = json.loads(cluster.launch("status", "--json", "--wait", str(int(PATIENCE_S))).stdout)
+            assert "certificate" not in [finding["code"] for finding in status["findings"]]
+        wait_until(lambda: cluster.request(0, "GET", "/cluster/health").status == 200, "a healthy cluster")
+        cluster.launch("backup", str(tmp_path / "backup"))
+
+
 @pytest.fixture
 def own_cluster() -> Iterator[EncryptedCluster]:
     """A separate cluster for a test that changes the membership."""

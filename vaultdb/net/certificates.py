@@ -111,9 +111,11 @@ def seconds_left(listener: ssl.SSLContext, ca_file: str) -> float:
     to_caller, to_listener = ssl.MemoryBIO(), ssl.MemoryBIO()
     caller = context.wrap_bio(to_caller, to_listener)
     server = listener.wrap_bio(to_listener, to_caller, server_side=True)
-    for side in (caller, server, caller, server, caller):
+    for side in (caller, server) * 3:
         with contextlib.suppress(ssl.SSLWantReadError):
             side.do_handshake()
+            if side is caller:  # In TLS 1.3, it finishes before the server can miss a client certificate.
+                break
     certificate = caller.getpeercert() or {}
     return ssl.cert_time_to_seconds(str(certificate["notAfter"])) - wall_ms() / 1000
 
