@@ -12,7 +12,7 @@ import click
 import pytest
 
 from vaultdb import Client
-from vaultdb.cli.moments import MOMENT
+from vaultdb.cli.moments import MOMENT, RANGE_END
 from vaultdb.client._core.revisions.history import moment_parameter
 from vaultdb.client.times import parse_time, utc_of
 from vaultdb.errors import BadRequest
@@ -70,6 +70,24 @@ def test_a_time_is_local_unless_it_has_a_zone(text: str, expected: str) -> None:
 def test_a_time_is_never_guessed(text: str, reason: str) -> None:
     with pytest.raises(click.BadParameter, match=reason):
         MOMENT.convert(text, None, None)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("2025-01-31", "2025-01-31T22:59:59.999"),
+        ("2025-10-26", "2025-10-26T22:59:59.999"),
+        ("2025-01-31 America/New_York", "2025-02-01T04:59:59.999"),
+        ("2025-04-05 America/Santiago", "2025-04-06T03:59:59.999"),
+        ("2025-01-31T00:00", "2025-01-30T23:00"),
+    ],
+)
+def test_a_date_at_the_end_of_a_range_includes_its_day(text: str, expected: str) -> None:
+    assert RANGE_END.convert(text, None, None) == datetime.fromisoformat(expected + "Z")
+
+
+def test_a_date_is_midnight_elsewhere() -> None:
+    assert MOMENT.convert("2025-01-31", None, None) == datetime(2025, 1, 30, 23, tzinfo=UTC)
 
 
 def test_a_number_is_a_revision() -> None:

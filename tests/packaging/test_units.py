@@ -156,3 +156,7 @@ def test_files_named_in_the_documentation_exist() -> None:
     )
     assert {f"packaging/{unit}" for unit in UNITS} <= named
     assert [path for path in sorted(named) if not (PROJECT / path).exists()] == []
+
+
+def test_journald_does_not_limit_the_rate_of_audit_events() -> None:
+    assert only("vaultdb.service", "LogRateLimitIntervalSec") == "0"

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import click
 
-from vaultdb.client.times import EXAMPLES, parse_time, utc_of
+from vaultdb.client.times import EXAMPLES, inclusive_end, parse_time, utc_of
 from vaultdb.errors import BadRequest
 
 
@@ -30,4 +30,14 @@ class MomentType(click.ParamType[int | datetime]):
             )
 
 
+class RangeEndType(click.ParamType[int | datetime | None]):
+    name = "moment"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int | datetime | None:
+        """Parse the inclusive end of a range, at which a date stands for its whole day. Raises UsageError."""
+        moment = MOMENT.convert(value, param, ctx)
+        return moment if isinstance(moment, int) else inclusive_end(str(value))
+
+
 MOMENT = MomentType()
+RANGE_END = RangeEndType()

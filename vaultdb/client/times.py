@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from datetime import UTC, datetime, time, timedelta, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 
 from vaultdb.errors import BadRequest
 from vaultdb.runtime.clock import wall_ms
@@ -31,6 +31,25 @@ def resolved(moment: int | datetime | time | str) -> int | datetime:
     except ValueError as error:
         raise BadRequest(f"{moment!r} is not a valid date and time") from error
     return utc_of(plain, trusts_fold=plain.tzinfo is not None)
+
+
+def inclusive_end(moment: int | datetime | time | str) -> int | datetime | None:
+    """Like `resolved`, for the end of a range. A date without a time includes that whole day. For the current day, the
+    result is None, which leaves the range open.
+    """
+    start = resolved(moment)
+    if not isinstance(moment, str) or not isinstance(start, datetime):
+        return start
+    named = _ZONE.fullmatch(moment.strip())
+    try:
+        day = date.fromisoformat(named[1] if named else moment.strip())
+    except ValueError:
+        return start
+    now = datetime.now(UTC)
+    if start > now:
+        return start
+    end = utc_of(datetime.combine(day, time(23, 59, 59, 999_000, fold=1), _zone(named[2]) if named else None))
+    return end if end < now else None
 
 
 def parse_time(text: str, now: datetime) -> datetime:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -245,3 +246,10 @@ def test_the_cluster_of_the_configuration_is_found(client: Client[bytes], node: 
     client.put("k", b"1")
     environment = {"VAULTDB_NODES": "127.0.0.1:1"}
     assert output_of("get", "k", "--config", str(node.config_path), env=environment) == "1\n"
+
+
+def test_the_history_up_to_a_date_includes_that_day(client: Client[bytes]) -> None:
+    revision = client.put("audited/limit", b"5")
+    day = f"{datetime.now(UTC).date()} UTC"
+    assert output_of("history", "--prefix", "audited/", "--to", day).startswith(f"{revision}\t")
+    assert [change.revision for change in client.changes("audited/", to_revision=day)] == [revision]

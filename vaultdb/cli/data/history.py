@@ -12,7 +12,7 @@ from vaultdb.cli import completion, output
 from vaultdb.cli.connection import data_command, given_connection
 from vaultdb.cli.console import DataCommand, advise, exit_on_termination
 from vaultdb.cli.data.keys import AS_HEX, AS_JSON, PREFIX, is_interactive
-from vaultdb.cli.moments import MOMENT
+from vaultdb.cli.moments import MOMENT, RANGE_END
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
 from vaultdb.errors import PreconditionFailed
 
@@ -34,7 +34,13 @@ if TYPE_CHECKING:
 @click.option(
     "--from", "first", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: start at this revision or time."
 )
-@click.option("--to", "last", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: end at this revision or time.")
+@click.option(
+    "--to",
+    "last",
+    type=RANGE_END,
+    metavar="REVISION|TIME",
+    help="With --prefix: end at this revision or time. A date includes that whole day.",
+)
 @click.option("--limit", type=click.IntRange(1), metavar="N", help="Show at most N changes.")
 @click.option("--csv", "as_csv", is_flag=True, help="With --prefix: write CSV.")
 @AS_JSON

@@ -15,7 +15,7 @@ from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.reading.ranges import Paginator
 from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, given_keys, integer_of, key_of, read_of
 from vaultdb.client._core.steps import Steps
-from vaultdb.client.times import resolved
+from vaultdb.client.times import inclusive_end, resolved
 from vaultdb.client.values import Change, Difference, Entry, History, Purge, Version
 from vaultdb.errors import Compacted
 
@@ -120,7 +120,7 @@ class HistoryCalls(Generic[V]):
         if limit is not None:
             limit = integer_of("limit must be a positive integer", limit, least=1)
         query = _range_parameters(span)
-        for name, moment in (("from", first), ("to", last)):
+        for name, moment in (("from", first), ("to", None if last is None else inclusive_end(last))):
             if moment is not None:
                 query |= moment_parameter(moment, f"{name}_revision", name)
         return ChangePages(partial(self._query, "/history"), query, limit)
