@@ -64,3 +64,11 @@ def test_an_invalid_node_address_is_reported_without_its_password(url: str) -> N
         with pytest.raises(ConfigInvalid, match="a user name or password") as raised:
             parse(url)
         assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("command", ["backup", "backup verify", "restore"])
+def test_a_dash_is_not_taken_for_a_file_name(command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = CliRunner().invoke(cli, [*command.split(), "-"], obj=Setting())
+    assert (done.exit_code, "standard input and output are not supported" in done.stderr) == (2, True)
+    assert not list(tmp_path.iterdir())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from base64 import b64encode
 from collections.abc import Iterable
@@ -12,6 +13,9 @@ import click
 
 if TYPE_CHECKING:
     from vaultdb.client.values import Entry, Event
+
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_HAS_WARNED = "vaultdb.warned_of_escapes"
 
 
 def is_terminal() -> bool:
@@ -26,6 +30,21 @@ def printable(value: bytes, *, keep: str = "") -> str:
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() or one in keep else _escaped(one) for one in text)
+
+
+def format_field(value: bytes) -> str:
+    """Decode a key or value for a line of tab-separated output. In a pipe, only control characters and invalid UTF-8
+    are escaped, with one warning for each command, because the reader cannot tell an escape from the same text.
+    """
+    if is_terminal():
+        return printable(value)
+    text = _CONTROL.sub(lambda found: _escaped(found[0]), value.decode(errors="backslashreplace"))
+    context = click.get_current_context(silent=True)
+    if context is not None and text.encode() != value and _HAS_WARNED not in context.meta:
+        context.meta[_HAS_WARNED] = True
+        advice = " For the exact data, use --json." if "as_json" in context.params else ""
+        click.echo(f"Warning: control characters or invalid UTF-8 are printed as escapes.{advice}", err=True)
+    return text
 
 
 def format_log_line(line: str) -> str:
@@ -88,8 +107,8 @@ def from_hex(text: bytes) -> bytes:
 
 
 def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:
-    shown = printable(key.encode(errors="surrogateescape"))
-    return shown if value is None else f"{shown}\t{value.hex() if as_hex else printable(value)}"
+    shown = format_field(key.encode(errors="surrogateescape"))
+    return shown if value is None else f"{shown}\t{value.hex() if as_hex else format_field(value)}"
 
 
 def print_table(entries: Iterable[Entry[bytes]], *, as_hex: bool = False) -> None:

@@ -37,6 +37,8 @@ class ArchiveLocation(LocalPath):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         from vaultdb.runtime import locations  # imported late, because few commands need it
 
+        if value == "-" and not Path(value).exists():
+            self.fail("standard input and output are not supported here; specify a directory or a URL.", param, ctx)
         value = locations.expand(value)
         return value if _URL.match(value) else super().convert(value, param, ctx)
 

@@ -253,3 +253,23 @@ def test_the_history_up_to_a_date_includes_that_day(client: Client[bytes]) -> No
     day = f"{datetime.now(UTC).date()} UTC"
     assert output_of("history", "--prefix", "audited/", "--to", day).startswith(f"{revision}\t")
     assert [change.revision for change in client.changes("audited/", to_revision=day)] == [revision]
+
+
+@pytest.mark.parametrize("command", ["scan", "history --prefix"])
+def test_a_pipe_gets_text_unchanged_and_one_warning_of_escapes(command: str, client: Client[bytes]) -> None:
+    text, prefix = "1\u00a0234\u200d C:\\temp", command.split()[0]
+    client.put_many({f"{prefix}/a/{text}": text.encode(), f"{prefix}/b/1": b"two\nlines", f"{prefix}/b/2": b"\xff"})
+    plain, escaped = (run(*command.split(), f"{prefix}/{folder}/") for folder in "ab")
+    assert plain.stdout.endswith(f"{prefix}/a/{text}\t{text}\n")
+    assert "Warning" not in plain.stderr
+    assert [line.split("\t")[-1] for line in escaped.stdout.splitlines()] == ["two\\nlines", "\\xff"]
+    assert escaped.stderr.count("--json") == 1
+
+
+def test_an_export_to_a_pipe_ignores_a_directory_named_dash(
+    client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "-").mkdir()
+    client.put("piped", b"1")
+    assert json.loads(output_of("export", "-", "--prefix", "piped")) == {"key": "piped", "value": "1"}

@@ -42,7 +42,7 @@ def print_elements(client: Client[bytes], key: str, read: Read, *, as_json: bool
 def _line(kind: str, element: Any, as_hex: bool) -> str:
     def text(value: str | dict[str, str]) -> str:
         content = value.encode() if isinstance(value, str) else b64decode(value["base64"])
-        return content.hex() if as_hex else output.printable(content)
+        return content.hex() if as_hex else output.format_field(content)
 
     if kind == "zset":
         return f"{text(element[0])}\t{str(element[1]).removesuffix('.0')}"

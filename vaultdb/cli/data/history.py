@@ -136,7 +136,7 @@ def _show_change(
     if with_key:
         cells.append(output.format_entry(key, None))
     if value is not None:
-        cells.append(value.hex() if as_hex else output.printable(value))
+        cells.append(value.hex() if as_hex else output.format_field(value))
     click.echo("\t".join(cells))
 
 

@@ -12,7 +12,7 @@ from vaultdb.cli import durations
 from vaultdb.cli.connection import data_command
 from vaultdb.cli.console import DataCommand, DescribedGroup
 from vaultdb.cli.data.keys import AS_JSON
-from vaultdb.cli.output import printable
+from vaultdb.cli.output import format_field
 
 if TYPE_CHECKING:
     from vaultdb.client.blocking import Client
@@ -53,7 +53,7 @@ def list_rules(client: Client[bytes], as_json: bool) -> None:
         click.echo(
             json.dumps(asdict(rule))
             if as_json
-            else f"{printable(rule.prefix.encode())}\t{_describe_rule(rule.age_s, rule.count)}"
+            else f"{format_field(rule.prefix.encode())}\t{_describe_rule(rule.age_s, rule.count)}"
         )
     if not rules:
         click.echo("There are no retention rules.", err=True)

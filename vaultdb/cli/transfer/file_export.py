@@ -28,7 +28,7 @@ def target_format(file: str, requested: str | None) -> FileFormat:
     """Return the export format: the one that was requested, or else the one that the file name implies. Raises
     UsageError.
     """
-    kind = requested or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
+    kind = requested or ("jsonl" if file == "-" else sources.format_of_target(file))
     if kind is None:
         raise click.UsageError(
             f"Cannot determine the format from the file name {file}; use --format csv, jsonl or directory."
