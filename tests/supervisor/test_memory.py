@@ -31,6 +31,7 @@ def write(path: Path, text: object) -> None:
     [
         ("0::/system.slice/vaultdb.service", "system.slice/vaultdb.service/memory.max"),
         ("0::/system.slice/vaultdb.service", "system.slice/memory.max"),
+        ("0::/system.slice/vaultdb.service", "system.slice/vaultdb.service/memory.high"),
         ("0::/", "memory.max"),
         ("3:cpu:/a\n4:memory:/b", "memory/b/memory.limit_in_bytes"),
         ("4:memory:/docker/1234", "memory/memory.limit_in_bytes"),

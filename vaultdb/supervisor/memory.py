@@ -6,6 +6,7 @@ import contextlib
 import mmap
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 from vaultdb import limits
@@ -89,13 +90,13 @@ def _limits(root: Path) -> Iterator[int]:
         for line in (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines():
             _, controllers, path = line.split(":", 2)
             if controllers == "":
-                top, name = root / _CGROUPS, "memory.max"
+                top, names = root / _CGROUPS, ["memory.max", "memory.high"]
             elif "memory" in controllers.split(","):
-                top, name = root / _CGROUPS / "memory", "memory.limit_in_bytes"
+                top, names = root / _CGROUPS / "memory", ["memory.limit_in_bytes"]
             else:
                 continue
             cgroup = top / path.lstrip("/")  # in a container, its cgroup may be mounted at the top
-            for directory in (cgroup, *cgroup.parents):
+            for directory, name in product((cgroup, *cgroup.parents), names):
                 if directory.is_relative_to(top):
                     with contextlib.suppress(OSError, ValueError):  # "max" means no limit
                         yield int((directory / name).read_text(encoding="ascii"))

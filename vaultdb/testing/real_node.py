@@ -22,6 +22,8 @@ _START_MS = 300_000
 _TRY_S = 1.0
 _STOP_S = 30
 _HOST = "127.0.0.1"
+_IMPORT_ROOT = Path(__file__).parents[2]
+"""The node's working directory. Python imports from it first, so a project's own modules cannot replace the node's."""
 
 
 class RealNode:
@@ -51,7 +53,7 @@ class RealNode:
         command = [sys.executable, "-m", "vaultdb.cli", "node", "--config", str(self._configuration), "--id", "0"]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("VAULTDB_")}
         with self._log.open("wb") as log:
-            self._process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+            self._process = subprocess.Popen(command, cwd=_IMPORT_ROOT, env=environment, stdout=log, stderr=log)
         try:
             self._wait_until_serving()
         except BaseException:
