@@ -80,6 +80,15 @@ class TestUpgrades:
 
 
 class TestCodings:
+    @pytest.mark.system
+    @pytest.mark.parametrize("method", ["GET", "DELETE"])
+    @pytest.mark.parametrize(("chunks", "status"), [(b"", 200), (b"1\r\nv\r\n", 400)])
+    def test_an_empty_chunked_body_is_no_body(self, server: ApiServer, method: str, chunks: bytes, status: int) -> None:
+        """Promise: a gateway may add chunked framing to a request without a body (RFC 9112, 6.1)."""
+        assert server.request("PUT", "/key/k", body=b"v").status == 200
+        head = f"{method} /key/k HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
+        assert statuses(exchange(server, head.encode() + chunks + b"0\r\n\r\n", then_close=False)) == [status]
+
     @pytest.mark.parametrize("coding", ["gzip, chunked", "GZIP , Chunked", "deflate,gzip,chunked"])
     def test_a_compressed_transfer_encoding_is_501(self, frontend: Frontend, coding: str) -> None:
         """Promise: a body with a compressing transfer coding is not stored as the value (RFC 9112, 6.1)."""

@@ -464,3 +464,13 @@ def test_a_stream_has_no_unicode_line_breaks(frontend: RangeFrontend, path: str,
     document = json.loads(line.removeprefix("data:"))
     (row,) = document.get("changes", [document])
     assert row["key"] == row["value"] == text
+
+
+def test_no_read_of_data_may_be_cached(frontend: RangeFrontend) -> None:
+    fill(frontend, 3)
+    frontend.call(frontend.storage.write, *({b"large%d" % n: b"v" * 200_000} for n in range(8)))
+    scans = ["/keys", "/keys?limit=1", "/keys?count=true"]
+    for path in (*scans, "/history?key=k0000", "/history?key=large0", "/history?prefix=", "/diff?from_revision=1"):
+        reply = frontend.request("GET", path)
+        assert (path, reply.status, reply.headers.get("cache-control")) == (path, 200, "no-store")
+    assert frontend.request("GET", "/missing").headers["cache-control"] == "no-store"

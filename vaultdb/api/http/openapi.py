@@ -175,5 +175,6 @@ def _responses(signature: Signature, schemas: dict[Any, Schema]) -> Schema:
 
 
 def _response(description: str, names: tuple[str, ...], content: Schema | None = None) -> Schema:
-    described = {name: {"$ref": f"#/components/headers/{name}"} for name in (*names, "Vaultdb-Api", "X-Request-Id")}
+    names = (*names, "Cache-Control", "Vaultdb-Api", "X-Request-Id")
+    described = {name: {"$ref": f"#/components/headers/{name}"} for name in names}
     return {"description": description, "headers": described, **({"content": content} if content else {})}

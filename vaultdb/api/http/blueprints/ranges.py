@@ -29,7 +29,7 @@ from vaultdb.wire import ipc
 
 blueprint = Blueprint("ranges", __name__)
 
-_WATCH_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+_WATCH_HEADERS = {"X-Accel-Buffering": "no"}
 
 
 class ScanQuery(LevelQuery, RangeQuery):
@@ -128,7 +128,7 @@ async def scan(
         elif query.elements:
             spec = spec._replace(expand=partial(exports.with_parts, await current_node.log_time_ms(), query.ttls))
         stream = await current_node.scans.stream(spec, ndjson.Encoder())
-        fields = [("Cache-Control", "no-store"), *responses.text_headers(responses.state_headers(*stream.state))]
+        fields = responses.text_headers(responses.state_headers(*stream.state))
         return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)
     if query.elements:
         raise BadRequest(f'elements=true requires the header "Accept: {ndjson.MEDIA_TYPE}"')

@@ -11,6 +11,7 @@ from vaultdb.api.http.protocol.conditions import CODING_SUFFIX
 from vaultdb.api.http.protocol.responses import (
     API_HEADER,
     JSON_CONTENT,
+    NO_STORE,
     RAW_CONTENT,
     HttpResponse,
     empty,
@@ -24,7 +25,7 @@ from vaultdb.api.model.operations import precondition_failed
 from vaultdb.api.model.results import ReadResult
 from vaultdb.errors import NotAcceptable, NotFound
 
-_UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
+_UNCACHED = ((b"vary", b"accept"), NO_STORE)
 """Headers that forbid caching. A value has the same ETag as JSON and as raw bytes, so a cache could confuse the two."""
 
 

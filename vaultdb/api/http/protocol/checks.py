@@ -38,8 +38,6 @@ def checked_key(key: bytes) -> bytes:
 def check_announced_body(bytes_max: int, headers: Headers) -> None:
     """Check the size and the transfer coding of the body that the headers announce. Raises Rejected."""
     if b"transfer-encoding" in headers:
-        if bytes_max == 0:
-            raise BadRequest(_NO_BODY)
         head.check_coding(headers[b"transfer-encoding"])
     announced = headers.get(b"content-length", b"0")
     if not announced.isdigit():

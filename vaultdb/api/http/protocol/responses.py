@@ -18,6 +18,8 @@ HeaderList = list[tuple[bytes, bytes]]
 
 API_HEADER = (b"vaultdb-api", b"1")
 """A header in every response, by which clients can distinguish a node from a proxy or another server."""
+NO_STORE = (b"cache-control", b"no-store")
+"""Without this header, a cache may reuse a response with status 200, 404 or 410 (RFC 9111, 4.2.2)."""
 JSON_CONTENT = (b"content-type", b"application/json")
 RAW_CONTENT = (b"content-type", b"application/octet-stream")
 _PROBLEM = (b"content-type", b"application/problem+json")
@@ -106,6 +108,8 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> HttpRespons
         extra.append((b"www-authenticate", b"Bearer"))
     elif isinstance(error, PreconditionFailed) and error.key_revision:
         extra.append((b"etag", b'"%d"' % error.key_revision))
+    if error.http_status in (404, 410) and NO_STORE not in extra:
+        extra.append(NO_STORE)
     if error.revision is not None:
         extra.append((b"vaultdb-revision", b"%d" % error.revision))
     if error.replayed:
@@ -128,12 +132,12 @@ def document(value: dict[str, Any], status: int = 200) -> HttpResponse:
 
 
 def json_text(text: str, status: int = 200) -> HttpResponse:
-    return with_body(status, [JSON_CONTENT], text.encode())
+    return with_body(status, [JSON_CONTENT, NO_STORE], text.encode())
 
 
 def page(kind: bytes, content: bytes, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpResponse:
     """Return a response with status 200 and the media type `kind`."""
-    return with_body(200, [(b"content-type", kind), *headers], content)
+    return with_body(200, [(b"content-type", kind), NO_STORE, *headers], content)
 
 
 def empty(status: int, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpResponse:

@@ -94,6 +94,7 @@ class StreamResponse(flask.Response):
         call, cleanup = current_call(), ExitStack()
         (cleanup if call is None else call.cleanup).callback(close)  # A hook may fail, or replace this response.
         super().__init__(AsyncBody(chunks, cleanup.close, call), **options)
+        self.headers.setdefault("Cache-Control", "no-store")
         # A hook that calls `get_data` must fail, instead of collecting an endless stream in memory.
         self.implicit_sequence_conversion = self.mimetype != "text/event-stream"
 
