@@ -120,6 +120,26 @@ def without_summaries(rows: Rows) -> Iterator[tuple[str, bytes]]:
         yield key, value
 
 
+class LeasedKeys:
+    """Counts the keys that have a lease, which no file can hold, and omits them if `are_omitted`."""
+
+    def __init__(self, rows: Rows, *, are_omitted: bool) -> None:
+        self._rows = rows
+        self._are_omitted = are_omitted
+        self.count = 0
+
+    def __iter__(self) -> Iterator[tuple[str, bytes]]:
+        for key, value in self._rows:
+            if not (isinstance(value, ExportedPart) and value.is_leased):
+                yield key, value
+                continue
+            self.count += not value.more
+            if not self._are_omitted:
+                part = parts.parse(value)
+                is_plain = part.kind == "string" and not part.is_marked
+                yield key, part.sections[parts.ELEMENTS][0] if is_plain else value
+
+
 class PlainValues:
     """Replaces the parts of marked strings with their values, for the formats that cannot hold a type. Iterating raises
     UnreadableFile for a collection.

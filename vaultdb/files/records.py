@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Rejected, shown
-from vaultdb.kv.encoding.parts import marked_string
+from vaultdb.kv.encoding.parts import LEASED_FIELD, marked_string
 
 Location = int | str
 """Where a record was read from: a line number, or the path of a file in a directory."""
@@ -32,11 +32,13 @@ class ExportedPart(bytes):
     """A part of a key as a JSON object, which takes the place of its value in an export."""
 
     more = False
+    is_leased = False
 
     @classmethod
     def of(cls, fields: dict[str, Any]) -> ExportedPart:
-        part = cls(json.dumps(fields, ensure_ascii=False).encode())
-        part.more = fields["more"]
+        exported = {name: one for name, one in fields.items() if name != LEASED_FIELD}
+        part = cls(json.dumps(exported, ensure_ascii=False).encode())
+        part.more, part.is_leased = fields["more"], LEASED_FIELD in fields
         return part
 
     @classmethod

@@ -17,11 +17,12 @@ import click
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
 from vaultdb.client._core.revisions.history import moment_parameter
-from vaultdb.errors import shown
+from vaultdb.errors import BadRequest, shown
 from vaultdb.files import disk_space, encoding, exporter, sources
 from vaultdb.files.csv_writer import CsvWriter
 from vaultdb.files.records import pluralize
 from vaultdb.files.sources import FileFormat
+from vaultdb.files.store import TransferStore
 
 
 def target_format(file: str, requested: str | None) -> FileFormat:
@@ -60,8 +61,7 @@ def run(
             if archive is None:
                 store, _ = resources.enter_context(common.open_store(options, nodes, cacert))
                 total = store.count(prefix) if moment is None else None
-                at = {} if moment is None else moment_parameter(moment, "at_revision", "at")
-                revision, found = store.scan_with_parts(prefix, at, ttls=ttls)
+                revision, found = _scan(store, prefix, moment, ttls=ttls)
             else:
                 from vaultdb.cli.transfer import archived  # imported late, because it loads RocksDB
 
@@ -69,7 +69,8 @@ def run(
                     archived.exported(options, nodes, cacert, archive, timeline, moment, prefix)
                 )
             advance = resources.enter_context(common.progress_bar("export", total, "keys", common.PROGRESS_ROWS_MIN))
-            found = exporter.without_summaries(found)
+            leased = exporter.LeasedKeys(found, are_omitted=ttls)
+            found = exporter.without_summaries(leased)
             plain = exporter.PlainValues(found)
             rows: exporter.Rows = found if kind == "jsonl" else plain
             rows = exporter.without_prefix(rows, prefix) if strip_prefix else rows
@@ -91,9 +92,35 @@ def run(
             " of a hash. An import makes such a value a hash. To keep the type, export as JSON Lines (--format jsonl).",
             err=True,
         )
+    if leased.count:
+        consequence = (
+            "Such keys are left out, because a file cannot hold a lease."
+            if ttls
+            else "After an import, such keys never expire, so a lock or a consumer among them stays taken. To leave"
+            " them out, export as JSON Lines with --ttls."
+        )
+        click.echo(f"Warning: found {pluralize(leased.count, 'key')} with a lease. {consequence}", err=True)
     report |= {"keys": count, "revision": revision}
     message = f"{file}: {pluralize(count, 'key')}, as of revision {revision}."
     click.echo(json.dumps(report, indent=2) if as_json else message, err=is_stream)
+
+
+def _scan(
+    store: TransferStore, prefix: str, moment: int | datetime | None, *, ttls: bool
+) -> tuple[int, Iterator[tuple[str, bytes]]]:
+    """Start the scan. For the current state, the keys that have a lease are marked."""
+    if moment is not None:
+        return store.scan_with_parts(prefix, moment_parameter(moment, "at_revision", "at"), ttls=ttls)
+    try:
+        return store.scan_with_parts(prefix, {"leases": "true"}, ttls=ttls)
+    except BadRequest:  # A node of an earlier release refuses the parameter.
+        started = store.scan_with_parts(prefix, ttls=ttls)
+    click.echo(
+        "Warning: this node's release does not report leases. Keys that have one, such as locks, never expire after an"
+        " import.",
+        err=True,
+    )
+    return started
 
 
 @contextlib.contextmanager

@@ -20,6 +20,8 @@ from vaultdb import limits
 
 TYPE_FIELD = "vaultdb_type"
 MARK_FIELD = "redis_string"
+LEASED_FIELD = "leased"
+"""Marks the parts of a key that has a lease. It occurs only in a scan, and is never written to a file."""
 ELEMENTS, COUNTERS, GROUPS, CONSUMERS, PENDING = "elements", "counters", "groups", "consumers", "pending"
 ROWS_MAX = 4_000
 BYTES_MAX = 256 * limits.KIB

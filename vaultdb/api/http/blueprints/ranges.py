@@ -57,6 +57,9 @@ class ScanQuery(LevelQuery, RangeQuery):
         " before its row. At an earlier revision, only those strings have parts.",
     )
     ttls: Flag = Field(False, description="With `elements`, also send a part for each other key that has a TTL.")
+    leases: Flag = Field(
+        False, description="With `elements`, also send the current keys that have a lease as parts, marked `leased`."
+    )
 
     def spec(self) -> ScanSpec:
         if self.cursor is not None:
@@ -68,14 +71,15 @@ class ScanQuery(LevelQuery, RangeQuery):
             self.refuse(*others, because="cannot be combined with backlog=true")
         if self.elements:
             self.refuse("limit", "count", "keys_only", because="cannot be combined with elements=")
-        elif self.ttls:
-            raise BadRequest("ttls=true requires elements=true")
+        elif self.ttls or self.leases:
+            raise BadRequest(f"{'ttls' if self.ttls else 'leases'}=true requires elements=true")
         if self.count:
             self.refuse("limit", "keys_only", "reverse", "final", because="cannot be combined with count=true")
             self.refuse("match", "type", because="cannot be combined with count=true")
         revision, time_ms = self.moment("at_revision", "at")
         if (revision, time_ms) != (ipc.NOW, None):
-            self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with at_revision= or at=")
+            current_only = ("count", "reverse", "revision_at_least", "leases")
+            self.refuse(*current_only, because="cannot be combined with at_revision= or at=")
             if self.ttls:
                 raise BadRequest("ttls=true cannot be combined with at_revision= or at=, because TTLs have no history")
         return ScanSpec(
@@ -126,7 +130,8 @@ async def scan(
             marked: set[bytes] = set()
             spec = spec._replace(marked=marked, expand=partial(exports.with_earlier_parts, marked))
         elif query.elements:
-            spec = spec._replace(expand=partial(exports.with_parts, await current_node.log_time_ms(), query.ttls))
+            log_ms = await current_node.log_time_ms()
+            spec = spec._replace(expand=partial(exports.with_parts, log_ms, query.ttls, query.leases))
         stream = await current_node.scans.stream(spec, ndjson.Encoder())
         fields = responses.text_headers(responses.state_headers(*stream.state))
         return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)

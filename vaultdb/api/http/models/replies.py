@@ -211,6 +211,7 @@ class KeyPart(_Key, total=False):
     part: Required[int]
     more: Required[bool]
     ttl_ms: int
+    leased: bool
     elements: list[Any]
     counters: list[Any]
     groups: list[Any]

@@ -12,15 +12,17 @@ from vaultdb.api.model.scans import Row
 from vaultdb.api.resp.elements import ElementReader
 from vaultdb.kv.encoding import parts
 from vaultdb.kv.encoding.hashes import decode_hash, resembles_hash
-from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, root_of, root_or_mark
+from vaultdb.kv.store import STRING_MARK, VALUE_FIELD, binding_of, root_of, root_or_mark
 from vaultdb.runtime import loop_slices
+
+_LEASED = f'{{"{parts.LEASED_FIELD}":true,'.encode()
 
 
 async def with_parts(
-    log_ms: int, has_ttls: bool, rows: list[Row], reader_of: Callable[[Sequence[bytes]], PageReader]
+    log_ms: int, has_ttls: bool, has_leases: bool, rows: list[Row], reader_of: Callable[[Sequence[bytes]], PageReader]
 ) -> AsyncIterator[list[Row] | bytes]:
     """Yield all rows, and before a key's row the lines with its parts. TTLs are counted from `log_ms`."""
-    wanted = [at for at, row in enumerate(rows) if has_ttls or _may_have_parts(row[1] or b"")]
+    wanted = [at for at, row in enumerate(rows) if has_ttls or has_leases or _may_have_parts(row[1] or b"")]
     reader, start = reader_of([rows[at][0] for at in wanted]), 0
     for at, found in zip(wanted, await reader.open_view(STALE), strict=True):
         if found is None:
@@ -28,11 +30,12 @@ async def with_parts(
         with_ttl, is_marked = bool(root_of(found)) or (has_ttls and any(found[2:3])), root_or_mark(found) == STRING_MARK
         if is_marked:  # Decoding takes time.
             await loop_slices.checkpoint("scan")
-        if with_ttl or (is_marked and decode_hash(found[VALUE_FIELD]) is not None):
+        is_leased = has_leases and binding_of(found)[1] != 0
+        if with_ttl or is_leased or (is_marked and decode_hash(found[VALUE_FIELD]) is not None):
             yield rows[start:at]
             start, key = at, rows[at][0]
             async for part in ElementReader(reader, key, found, log_ms).export(with_ttl=with_ttl):
-                yield _line(key, part)
+                yield _line(key, _LEASED + part[1:] if is_leased else part)
                 await loop_slices.checkpoint("scan")
     async for rest in loop_slices.steps("scan", rows[start:]):
         yield rest
