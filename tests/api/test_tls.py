@@ -19,11 +19,16 @@ from tests.api.server import ApiServer
 from tests.certificates import made_certificates, renew, security_in
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
-from vaultdb.cluster.provisioning.authority import CERTIFICATE_DAYS
+from vaultdb.cluster.provisioning import authority
+from vaultdb.cluster.provisioning.authority import CERTIFICATE_DAYS, CertificateAuthority
 from vaultdb.errors import BadRequest, ConfigInvalid, ExitCode, Unavailable
-from vaultdb.net.certificates import RELOAD_CHECK_INTERVAL_NS, ServerCertificates, seconds_left
+from vaultdb.health.evaluation import evaluate
+from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.observations import ClusterObservation
+from vaultdb.health.status_client import StatusClient, get_once
+from vaultdb.net.certificates import RELOAD_CHECK_INTERVAL_NS, ServerCertificates, first_expiry
 from vaultdb.net.tls import Trust
-from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.runtime.clock import monotonic_ns, wall_ms
 
 pytestmark = pytest.mark.system
 
@@ -164,10 +169,11 @@ def test_the_expiry_of_a_certificate_is_known(tmp_path: Path) -> None:
     made_certificates(tmp_path)
     files = security_in(tmp_path)
     certificates = ServerCertificates(files, "node0")
-    assert CERTIFICATE_DAYS - 1 < seconds_left(certificates.context, files.ca_file) / 86_400 < CERTIFICATE_DAYS
+    left_ms = first_expiry(certificates.context, files.ca_file).ends_ms - wall_ms()
+    assert CERTIFICATE_DAYS - 1 < left_ms / 86_400_000 < CERTIFICATE_DAYS
     made_certificates(tmp_path / "other")
     with pytest.raises(ssl.SSLCertVerificationError):
-        seconds_left(certificates.context, f"{tmp_path}/other/ca.crt")
+        first_expiry(certificates.context, f"{tmp_path}/other/ca.crt")
 
 
 @pytest.mark.parametrize("client_certs", ["none", "optional", "required"])
@@ -176,3 +182,30 @@ def test_a_valid_certificate_has_no_fault(client_certs: Any, tmp_path: Path) -> 
     certificates = ServerCertificates(replace(security_in(tmp_path), client_certs=client_certs), "node0")
     certificates.sweep(monotonic_ns() + RELOAD_CHECK_INTERVAL_NS)
     assert certificates.fault is None
+
+
+@pytest.mark.parametrize("days", [5, -0.01])
+def test_the_expiry_of_the_authority_counts(days: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authority, "_AUTHORITY_DAYS", days)
+    made_certificates(tmp_path)
+    expiry, fault = ServerCertificates(security_in(tmp_path), "node0").validity()
+    assert expiry is not None
+    assert (expiry.authority, fault, round((expiry.ends_ms - wall_ms()) / 86_400_000)) == (
+        "VaultDB tests", None, round(days),
+    )  # fmt: skip
+
+
+@pytest.mark.long
+def test_an_expired_client_certificate_is_named(own: ApiServer, keys: Path) -> None:
+    """Planted bug: the node counts as down, and the advice is to restart it."""
+    files = keys / "old.crt", keys / "old.key"
+    CertificateAuthority.read(keys / "ca.crt").issue(*files, "client", [], days=-0.01)
+    trust, address, timeout_ms = Trust(str(keys / "ca.crt"), *map(str, files)), own.node.me, int(PATIENCE_S * 1000)
+    with pytest.raises(NoAnswer) as refused:
+        get_once(address, "/status", timeout_ms, trust, "")
+    for node in (refused.value.observation(address), asyncio.run(StatusClient(address, timeout_ms, trust).observe())):
+        findings = evaluate(ClusterObservation((node,), wall_ms()))
+        assert [(one.why, one.remedy.command) for one in findings if one.code == "certificate"] == [
+            (f"the client certificate {files[0]} has expired", "vaultdb config keys client")
+        ]
+        assert not [one for one in findings if "start" in one.remedy.command]

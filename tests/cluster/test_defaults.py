@@ -204,6 +204,20 @@ def test_certificates_get_further_names_without_new_peer_keys(run: Run) -> None:
     assert "cannot be combined" in run("config", "keys", "--new-authority", *names).stderr
 
 
+@pytest.mark.parametrize(("days", "is_refused"), [(5, False), (-0.01, True)])
+def test_config_keys_advises_a_new_ca_if_the_old_one_expires(
+    days: float, is_refused: bool, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run("config", "init", "--secure").exit_code == 0
+    with monkeypatch.context() as patch:
+        patch.setattr("vaultdb.cluster.provisioning.authority._AUTHORITY_DAYS", days)
+        assert run("config", "keys", "--new-authority").exit_code == 0
+    done = run("config", "keys", "node0")
+    assert (done.exit_code != 0, "--new-authority" in done.stderr) == (is_refused, True)
+    assert run("config", "keys", "--new-authority").exit_code == 0
+    assert run("config", "keys", "node0").stderr == ""
+
+
 def test_a_second_ca_is_trusted_alongside_the_first(run: Run) -> None:
     """Certificates from both authorities are valid during the changeover."""
     assert run("config", "init", "--secure").exit_code == 0

@@ -34,7 +34,7 @@ from vaultdb.health.node_status import parse_status
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer
 from vaultdb.health.rules import machines
 from vaultdb.net import hosts
-from vaultdb.net.certificates import certificates_of
+from vaultdb.net.certificates import certificates_of, status_fields
 from vaultdb.runtime import command_line, disks
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 from vaultdb.runtime.service import unit_of
@@ -316,10 +316,10 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
     """Return an observation of the node in which the disk and certificate fields are measured now. Raises OSError."""
     now_ms, directory = wall_ms(), nearest_existing(node.data_dir)
     typical_ms, free_bytes = sync_ms(directory), disks.free_bytes(directory)
-    ends_ms = fault = None
+    expiry = fault = None
     with contextlib.suppress(ConfigInvalid):  # `_startup_checks` has reported that
         if (certificates := certificates_of(node.config.security, node.name)) is not None:
-            ends_ms, fault = certificates.validity()
+            expiry, fault = certificates.validity()
     reported = {} if view is None or view.status is None else view.status.document.to_json()
     consensus = (reported.get("consensus") or {}) | {
         "sync": {"typical_ms": typical_ms, "since_ms": now_ms if typical_ms >= SLOW_MS else None},
@@ -327,7 +327,7 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
         "disk_full": free_bytes < node.config.disk.reserve_bytes,
     }
     api = (reported.get("api") or {}) | {"time_ms": now_ms}
-    api["machine"] = (api.get("machine") or {}) | {"certificate": {"ends_ms": ends_ms, "fault": fault}}
+    api["machine"] = (api.get("machine") or {}) | {"certificate": status_fields(expiry, fault)}
     return NodeObservation(address=node.me, status=parse_status(reported | {"consensus": consensus, "api": api}))
 
 

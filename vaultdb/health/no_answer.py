@@ -19,6 +19,7 @@ class NoAnswer(Unavailable):
         *,
         refused: bool = False,
         certificate_error: str = "",
+        is_client_certificate: bool = False,
         status: int = 0,
         problem: dict[str, Any] | None = None,
         is_from_extension: bool = False,
@@ -27,7 +28,8 @@ class NoAnswer(Unavailable):
         self.refused = refused
         """True if nothing listens at the node's address. Otherwise the node may only be slow."""
         self.certificate_error = certificate_error
-        """The reason why the node's TLS certificate was rejected, or empty if it was not."""
+        """The reason why a TLS certificate was rejected, or empty if none was."""
+        self._is_client_certificate = is_client_certificate
         self.status = status
         """The HTTP status of the node's error response, or 0 if there was none."""
         self._is_from_extension = is_from_extension
@@ -64,6 +66,7 @@ class NoAnswer(Unavailable):
             is_over_limit=is_over_limit,
             is_intercepted=self._is_from_extension,
             certificate_error=self.certificate_error,
+            is_client_certificate=self._is_client_certificate,
             processes=tuple(map(parse_process, self.processes)),
             has_lost_data=self._problem.get("lost_data") is True,
             awaits_cluster=self._problem.get("awaits_cluster") is True,

@@ -46,7 +46,9 @@ class NodeObservation:
     is_intercepted: bool = False
     """True if a hook of one of the node's extensions refused /status."""
     certificate_error: str = ""
-    """The reason why the caller rejected the node's TLS certificate, or empty if it did not."""
+    """The reason why a TLS certificate was rejected, or empty if none was."""
+    is_client_certificate: bool = False
+    """True if `certificate_error` concerns the caller's own certificate, and not the node's."""
     is_pending: bool = False
     """True if the node has not answered yet and may still be starting."""
     processes: tuple[ProcessStatus, ...] = ()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from functools import partial
+from ssl import SSLError
 from typing import Any
 
 from vaultdb.client.http import AsyncNodeHttpClient
@@ -18,6 +19,7 @@ from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.node_status import TEXT_CHARACTERS_MAX, NodeStatus, parse_status
 from vaultdb.health.observations import NodeObservation, clock_ahead_ms
 from vaultdb.net import tls
+from vaultdb.net.certificates import expired_client_certificate
 from vaultdb.net.tls import Trust
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 
@@ -39,7 +41,7 @@ def get_once(address: NodeAddress, path: str, timeout_ms: int, trust: Trust | No
     try:
         response = client.request("GET", path, headers=_ACCEPT_JSON, bytes_max=STATUS_BYTES_MAX)
     except (Unavailable, Unknown) as error:
-        raise _no_answer(error, timeout_ms) from error
+        raise _no_answer(error, timeout_ms, trust) from error
     finally:
         client.close()
     return _document_of(response)
@@ -60,6 +62,7 @@ class StatusClient:
         """`trust` has the CA certificates with which to verify the node, and is None if the nodes do not use TLS."""
         self._address = address
         self._timeout_ms = timeout_ms
+        self._trust = trust
         self._http = AsyncNodeHttpClient(address.host, address.http_port, timeout_s=timeout_ms / 1000, trust=trust)
         self.set_token(token)  # not validated here: it may come from a login, and the node decides
 
@@ -128,7 +131,7 @@ class StatusClient:
                     return await self._http.request(method, path, body, headers, bytes_max=bytes_max)
         except (TimeoutError, Unavailable, Unknown) as error:
             self.close()
-            raise _no_answer(error, self._timeout_ms) from error
+            raise _no_answer(error, self._timeout_ms, self._trust) from error
 
 
 def _document_of(response: Response) -> dict[str, Any]:
@@ -143,10 +146,15 @@ def _document_of(response: Response) -> dict[str, Any]:
     return document
 
 
-def _no_answer(error: Exception, timeout_ms: int) -> NoAnswer:
+def _no_answer(error: Exception, timeout_ms: int, trust: Trust | None) -> NoAnswer:
     cause = error if isinstance(error, TimeoutError) else error.__cause__
     if isinstance(cause, TimeoutError):
         return NoAnswer(f"no answer within {timeout_ms} ms")
+    # A node closes the connection without giving a reason if it rejects the client certificate.
+    may_be_rejected = isinstance(error, Unknown) or isinstance(cause, ConnectionResetError | BrokenPipeError | SSLError)
+    if trust is not None and may_be_rejected and (expired := expired_client_certificate(trust)):
+        reason = f"{expired} has expired"
+        return NoAnswer(reason, certificate_error=reason, is_client_certificate=True)
     if not isinstance(cause, OSError):
         return NoAnswer(str(error))
     reason = "connection refused" if cause.errno == errno.ECONNREFUSED else tls.reason(cause).lower()

@@ -96,7 +96,12 @@ class Trust:
 
     def __reduce__(self) -> tuple[type[Trust], tuple[str, ...]]:
         """Pickle only the file names, so that another process loads the files itself."""
-        return Trust, (self._ca_file, self._cert_file, self._key_file)
+        return Trust, self.files
+
+    @property
+    def files(self) -> tuple[str, str, str]:
+        """The CA file, the client certificate and its key. Each is empty if it was not given."""
+        return self._ca_file, self._cert_file, self._key_file
 
     def context(self) -> ssl.SSLContext:
         """The context for the next connection."""
@@ -115,7 +120,7 @@ class Trust:
     """
 
     def _file_stamps(self) -> FileStamps:
-        return file_stamps(*filter(None, (self._ca_file, self._cert_file, self._key_file)))
+        return file_stamps(*filter(None, self.files))
 
     def _create_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

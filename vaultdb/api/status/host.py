@@ -15,7 +15,7 @@ from statistics import fmean, linear_regression
 
 from vaultdb.api.model.results import Fields
 from vaultdb.config import BackupSettings, NodeConfig
-from vaultdb.net.certificates import ServerCertificates
+from vaultdb.net.certificates import ServerCertificates, status_fields
 from vaultdb.runtime import verified_backups
 from vaultdb.runtime.clock import NS_PER_S, wall_ms
 from vaultdb.runtime.histograms import BOUNDS_US, Histogram
@@ -169,9 +169,7 @@ class HostMonitor:
         return {
             "disk_full_in_s": self._disk.full_in_s,
             "writes": {"p99_ms": self._slow_writes.p99_ms, "since_ms": self._slow_writes.since_ms},
-            "certificate": None
-            if certificates is None
-            else {"ends_ms": certificates.expires_ms, "fault": certificates.fault},
+            "certificate": None if certificates is None else status_fields(certificates.expiry, certificates.fault),
             "tokens": self._expiring_tokens(),
             "backup": self._backup.stats(),
         }

@@ -114,6 +114,8 @@ def make_keys(
     runs.
     """
     from vaultdb.cluster.provisioning import credentials
+    from vaultdb.cluster.provisioning.authority import CertificateAuthority
+    from vaultdb.health.rules.machines import DAYS_LEFT_MIN
 
     loaded, _ = options.load()
     if host is None:
@@ -133,6 +135,9 @@ def make_keys(
         )
         return
     credentials.generate(loaded, names, host, alt_names=alt_names, certificates_only=certificates_only)
+    if (days := CertificateAuthority.read(Path(loaded.security.ca_file)).days_left) < DAYS_LEFT_MIN:
+        expiry = f"the CA certificate, and with it the new certificates, expires in {days:.1f} days"
+        click.echo(f"Warning: {expiry}; {credentials.REPLACE_AUTHORITY}.", err=True)
     click.echo("Created new certificates and keys. Copy them to the same place on each host:")
     _print_copy_instructions(loaded, names, host)
 

@@ -58,6 +58,11 @@ class CertificateAuthority:
         write_public(ca_file, before + certificate.public_bytes(serialization.Encoding.PEM))
         return cls(certificate, key)
 
+    @property
+    def days_left(self) -> float:
+        """The time until the CA expires, and with it all certificates that it has signed."""
+        return (self._certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)) / datetime.timedelta(1)
+
     def issue(
         self, cert_file: Path, key_file: Path, name: str, hosts: Sequence[str], *, days: float = CERTIFICATE_DAYS
     ) -> None:

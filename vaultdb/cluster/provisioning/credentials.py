@@ -16,6 +16,7 @@ from vaultdb.consensus.peers.keys import encode_key, read_keys
 from vaultdb.errors import ConfigInvalid
 from vaultdb.net.tls import CALLER, MONITOR
 
+REPLACE_AUTHORITY = "create a new one with `vaultdb config keys --new-authority`, and then renew all certificates"
 _KEYS_MAX = 8
 """How many public keys are kept for each node in the peers file.
 
@@ -56,6 +57,8 @@ def generate(
         if ca_file.exists()
         else CertificateAuthority.create(ca_file, config.cluster.name)
     )
+    if authority.days_left <= 0:
+        raise ConfigInvalid(str(ca_file), [f"the CA certificate has expired; {REPLACE_AUTHORITY}"])
     chosen = names or [*hosts]
     for name in chosen:
         cert_file, key_file = map(Path, security.cert_of(name))

@@ -13,6 +13,7 @@ from vaultdb.health.findings import Finding, Remedy, Severity, capitalize, durat
 from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
 from vaultdb.health.status_model import PeerLink
+from vaultdb.net.tls import CALLER
 from vaultdb.runtime.disks import slow_disk_message
 
 SLOW_DISK = "slow_disk"
@@ -160,6 +161,17 @@ def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
     Besides the node's own check, a failed TLS handshake with the node counts too, because the node may not have noticed
     the problem yet.
     """
+    if node.is_client_certificate:
+        yield Finding(
+            code=CERTIFICATE,
+            severity=Severity.CRITICAL,
+            what=f"{node.name} cannot be checked",
+            why=node.certificate_error,
+            effect="nodes refuse every program that presents this certificate",
+            node=node.name,
+            remedy=Remedy(cluster.observer.command("config", "keys", CALLER)),
+        )
+        return
     machine = None if node.status is None else node.status.machine
     fault = node.certificate_error or (None if machine is None else machine.certificate_fault)
     ends_ms = None if machine is None else machine.certificate_ends_ms
