@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -245,3 +246,30 @@ def test_the_cluster_of_the_configuration_is_found(client: Client[bytes], node: 
     client.put("k", b"1")
     environment = {"VAULTDB_NODES": "127.0.0.1:1"}
     assert output_of("get", "k", "--config", str(node.config_path), env=environment) == "1\n"
+
+
+def test_the_history_up_to_a_date_includes_that_day(client: Client[bytes]) -> None:
+    revision = client.put("audited/limit", b"5")
+    day = f"{datetime.now(UTC).date()} UTC"
+    assert output_of("history", "--prefix", "audited/", "--to", day).startswith(f"{revision}\t")
+    assert [change.revision for change in client.changes("audited/", to_revision=day)] == [revision]
+
+
+@pytest.mark.parametrize("command", ["scan", "history --prefix"])
+def test_a_pipe_gets_text_unchanged_and_one_warning_of_escapes(command: str, client: Client[bytes]) -> None:
+    text, prefix = "1\u00a0234\u200d C:\\temp", command.split()[0]
+    client.put_many({f"{prefix}/a/{text}": text.encode(), f"{prefix}/b/1": b"two\nlines", f"{prefix}/b/2": b"\xff"})
+    plain, escaped = (run(*command.split(), f"{prefix}/{folder}/") for folder in "ab")
+    assert plain.stdout.endswith(f"{prefix}/a/{text}\t{text}\n")
+    assert "Warning" not in plain.stderr
+    assert [line.split("\t")[-1] for line in escaped.stdout.splitlines()] == ["two\\nlines", "\\xff"]
+    assert escaped.stderr.count("--json") == 1
+
+
+def test_an_export_to_a_pipe_ignores_a_directory_named_dash(
+    client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "-").mkdir()
+    client.put("piped", b"1")
+    assert json.loads(output_of("export", "-", "--prefix", "piped")) == {"key": "piped", "value": "1"}
