@@ -6,6 +6,7 @@ import os
 import random
 from collections import Counter
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
@@ -19,7 +20,9 @@ from tests.api.served_node import ServedNode
 from vaultdb import limits
 from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.commands import COMMANDS
+from vaultdb.api.resp.patterns import GlobPattern, PrefixIndex
 from vaultdb.api.resp.pubsub import subscriber_counts
+from vaultdb.api.resp.pubsub.broker import Subscriber
 from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS
 from vaultdb.wire.codec import pack
@@ -260,3 +263,35 @@ def test_subscriptions_of_all_kinds_are_answered_as_by_valkey(run, valkey_port):
         await ask(listener, "RESET")
 
     run(scenario)
+
+
+def test_a_change_is_compared_only_with_the_patterns_whose_prefix_it_has(run):
+    """Planted bugs: every pattern subscriber is a candidate; a subscriber compares all its patterns."""
+
+    async def scenario(first):
+        listener, writer, *others = await connect(first, *[0] * 6)
+        await ask(listener, "PSUBSCRIBE end " + " ".join(f"__keyspace@0__:desk/{number}/*" for number in range(20)))
+        for number, other in enumerate(others):
+            await ask(other, f"PSUBSCRIBE __keyspace@0__:account/{number}/* e?")
+        listener.client.received = b""
+        with (
+            patch.object(Subscriber, "notify", autospec=True, side_effect=Subscriber.notify) as notify,
+            patch.object(GlobPattern, "matches", autospec=True, side_effect=GlobPattern.matches) as matches,
+        ):
+            await ask(writer, "SET quote 1")
+            await ask(writer, "SET desk/7/a 1")
+            assert await events(listener, writer) == ["desk/7/a:set"]
+        assert notify.call_count == 1
+        assert sum(call.args[1].startswith(b"__key") for call in matches.call_args_list) == 1
+
+    run(scenario)
+
+
+def test_the_index_of_prefixes_finds_nested_ones_and_keeps_nothing_that_was_removed():
+    index, items = PrefixIndex(), [(b"", 0), (b"a", 1), (b"ab", 2), (b"ab", 3), (b"ac", 4), (b"abc", 5)]
+    for item in items:
+        index.add(*item)
+    assert (index.find(b"ab"), index.find(b"abcd", 2), index.find(b"")) == ([0, 1, 2, 3], [2, 3, 5], [0])
+    for item in items:
+        index.remove(*item)
+    assert not index._by_length

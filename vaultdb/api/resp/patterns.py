@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
 
 _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE = b"*?[]\\"
 
@@ -42,6 +45,30 @@ class GlobPattern:
 
     def matches(self, key: bytes) -> bool:
         return self._regex.fullmatch(key) is not None
+
+
+class PrefixIndex(Generic[T]):
+    """Finds the items whose prefix begins a text, with one lookup for each length of prefix that is in use."""
+
+    def __init__(self) -> None:
+        self._by_length: dict[int, dict[bytes, dict[T, None]]] = {}
+
+    def add(self, prefix: bytes, item: T) -> None:
+        self._by_length.setdefault(len(prefix), {}).setdefault(prefix, {})[item] = None
+
+    def remove(self, prefix: bytes, item: T) -> None:
+        by_prefix = self._by_length[len(prefix)]
+        del by_prefix[prefix][item]
+        if not by_prefix[prefix]:
+            del by_prefix[prefix]
+        if not by_prefix:
+            del self._by_length[len(prefix)]
+
+    def find(self, text: bytes, length_min: int = 0) -> list[T]:
+        groups = [
+            by_prefix.get(text[:length], ()) for length, by_prefix in self._by_length.items() if length >= length_min
+        ]
+        return [item for group in groups for item in group]
 
 
 def _character_class(text: bytes, position: int) -> tuple[bytes, int]:

@@ -29,7 +29,7 @@ from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.api.resp.databases import PREFIXES, SHARED_DATABASES, database_of
 from vaultdb.api.resp.datatypes.scanning import ScanPattern
 from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
-from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.patterns import GlobPattern, PrefixIndex
 from vaultdb.api.resp.pubsub.events import RECORD_SUFFIX, parse_record
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.kv.encoding.pages import MARKER
@@ -62,6 +62,7 @@ class Subscriber:
         """
         self.channels: dict[bytes, int] = {}
         self.patterns: dict[bytes, tuple[GlobPattern, int]] = {}
+        self._pattern_names = PrefixIndex[bytes]()
         self.count = 0
         """The number of all subscriptions. `shard_count` of them are to shard channels."""
         self.shard_count = 0
@@ -112,8 +113,14 @@ class Subscriber:
 
     def _count(self, name: bytes, pattern: GlobPattern | None, change: int) -> None:
         self.count += change
-        channel, is_member = (name, change > 0) if pattern is None else (None, bool(self.patterns))
-        _set_member(self.broker.by_channel, channel, self, is_member)
+        if pattern is None:
+            _set_member(self.broker.by_channel, name, self, change > 0)
+        elif change > 0:
+            self._pattern_names.add(pattern.prefix, name)
+            self.broker.by_pattern.add(pattern.prefix, (self, name))
+        else:
+            self._pattern_names.remove(pattern.prefix, name)
+            self.broker.by_pattern.remove(pattern.prefix, (self, name))
         if (name if pattern is None else pattern.prefix).startswith(NOTIFICATION_PREFIX):
             self.broker.listeners += change
         if pattern is None and name not in SENTINEL_CHANNELS:
@@ -154,10 +161,6 @@ class Subscriber:
             [await self.login.authenticator.revalidate(one) for one in list(self._principals)]
         )
 
-    @property
-    def has_notification_pattern(self) -> bool:
-        return any(pattern.prefix.startswith(NOTIFICATION_PREFIX) for pattern, _ in self.patterns.values())
-
     def matches(self, channel: bytes) -> list[_Match]:
         """Return one match for each subscription, by name or by pattern, that covers the channel."""
         after_revision = self.channels.get(channel)
@@ -165,9 +168,9 @@ class Subscriber:
             header = [b"smessage", channel.removesuffix(SHARD_SUFFIX)]
             return [] if after_revision is None else [_Match(self, after_revision, header)]
         found = [] if after_revision is None else [_Match(self, after_revision, [b"message", channel])]
-        for name, (pattern, after_revision) in self.patterns.items():
-            is_eligible = not channel.startswith(NOTIFICATION_PREFIX) or pattern.prefix.startswith(NOTIFICATION_PREFIX)
-            if is_eligible and pattern.matches(channel):
+        for name in self._pattern_names.find(channel, _prefix_length_min(channel)):
+            pattern, after_revision = self.patterns[name]
+            if pattern.matches(channel):
                 found.append(_Match(self, after_revision, [b"pmessage", name, channel]))
         return found
 
@@ -207,15 +210,14 @@ class PubSubBroker:
         self._current_revision = current_revision
         self._read_changes = read_changes
         self._subscribers: dict[Subscriber, None] = {}
-        self.by_channel: dict[bytes | None, dict[Subscriber, None]] = {}
-        """The subscribers of each channel. Those with patterns are listed under None."""
+        self.by_channel: dict[bytes, dict[Subscriber, None]] = {}
+        self.by_pattern = PrefixIndex[tuple[Subscriber, bytes]]()
+        """The subscriber and the text of each pattern, by its literal prefix."""
         self.by_principal: dict[Principal, dict[Subscriber, None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._position = 0
         self._matches: dict[bytes, list[_Match]] = {}
         """A cache of the matches for each channel. It is cleared when subscriptions change."""
-        self._notification_subscribers: list[Subscriber] | None = None
-        """A cache of the subscribers with patterns for keyspace notifications, or None if it must be rebuilt."""
         self.pending_subscriptions: set[asyncio.Future[Any]] = set()
         """The subscriptions that are still waiting to learn the revision at which they start. Later writes from this
         node's Redis clients wait for them, so that the new subscribers see those writes.
@@ -272,7 +274,6 @@ class PubSubBroker:
     def subscriptions_changed(self) -> None:
         """Clear the cached matches and call `on_change`."""
         self._matches.clear()
-        self._notification_subscribers = None
         if not self.listeners:
             self._collections.clear()
         self.on_change()
@@ -291,10 +292,15 @@ class PubSubBroker:
         if found is None:
             if len(self._matches) >= _CACHED_CHANNELS_MAX:
                 self._matches.clear()
-            candidates = self.by_channel.get(channel, {}) | self.by_channel.get(None, {})
+            candidates = self._candidates(channel)
             found = [matched for one in candidates if one in self._subscribers for matched in one.matches(channel)]
             self._matches[channel] = found
         return found
+
+    def _candidates(self, channel: bytes) -> dict[Subscriber, None]:
+        """Return the subscribers of the channel, and those with a pattern whose literal prefix begins its name."""
+        patterns = self.by_pattern.find(channel, _prefix_length_min(channel))
+        return self.by_channel.get(channel, {}) | {subscriber: None for subscriber, _ in patterns}
 
     async def _follow_history(self) -> None:
         while True:
@@ -353,15 +359,16 @@ class PubSubBroker:
         return [_DELETED] if not has_expired else [_EXPIRED] if was_collection else [_DELETED, _EXPIRED]
 
     def _notify(self, revision: int, key: bytes, event: bytes) -> None:
-        if self._notification_subscribers is None:
-            self._notification_subscribers = [
-                subscriber for subscriber in self.by_channel.get(None, ()) if subscriber.has_notification_pattern
-            ]
-        candidates = dict.fromkeys(self._notification_subscribers)
+        candidates: dict[Subscriber, None] = {}
         for channel, _ in chain(*_notifications(key, event, database_of(key))):
-            candidates |= self.by_channel.get(channel, {})
+            candidates |= self._candidates(channel)
         for subscriber in candidates:
             subscriber.notify(revision, key, event)
+
+
+def _prefix_length_min(channel: bytes) -> int:
+    """A pattern receives notifications only if its literal prefix includes NOTIFICATION_PREFIX."""
+    return len(NOTIFICATION_PREFIX) if channel.startswith(NOTIFICATION_PREFIX) else 0
 
 
 def _notifications(key: bytes, event: bytes, preferred: int) -> list[list[tuple[bytes, bytes]]]:
