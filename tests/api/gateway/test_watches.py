@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -21,6 +21,7 @@ from vaultdb.api.gateway.watches import hub as watches
 from vaultdb.api.gateway.watches import ring as watch_tail
 from vaultdb.api.gateway.watches import stream as watch_stream
 from vaultdb.api.gateway.watches.channel import ChannelIndex, WatchFilter
+from vaultdb.api.gateway.watches.page import INDEXED_KEYS_MAX, EventPage
 from vaultdb.api.http.protocol import sse
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import WatchSpec
@@ -164,6 +165,7 @@ def test_a_watch_with_few_matches_in_a_long_history_reports_progress(monkeypatch
     reported although the watch is behind it.
     """
     monkeypatch.setattr(watches, "BEGIN_BACK", 100)
+    monkeypatch.setattr(watch_history, "PAGE_BYTES", 4_000)
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
 
     @with_range_node
@@ -782,7 +784,7 @@ def test_history_pages_are_discarded_if_a_purge_may_have_been_missed() -> None:
             assert page is not None
             assert page.events, "kept"
         assert await history.fetch(10) == (90, 80, [], False, False)
-        assert await history.page(1) == (90, 80, [], False, False)
+        assert vars(await history.page(1)) == {"events": [], "oldest": 80}
 
     asyncio.run(scenario())
 
@@ -811,3 +813,83 @@ async def test_frequent_progress_reports_new_revisions_with_one_timer(node: Rang
     for watcher in watchers:
         await watcher.close()
     assert not hub._timers._timers
+
+
+@pytest.mark.parametrize("in_ring", [0, 3_000])
+def test_watches_that_resume_together_share_the_work(monkeypatch: pytest.MonkeyPatch, in_ring: int) -> None:
+    """Promise: a missed change is fetched once, and is not compared with each watch. Planted bugs: a page returns all
+    its events as candidates; each watch fetches a page that another one is already fetching.
+    """
+    monkeypatch.setattr(watches, "BEGIN_BACK", in_ring)
+
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.storage.write(*({b"quote/%d" % number: b"1"} for number in range(3_000)))
+        last = node.storage.write(*({b"limit/%d" % number: b"5"} for number in range(50)))
+        first = await watch(node, WatchSpec(Range.of_key(b"none"), 0))
+        await first.until(lambda: node.gateway.watches.ring.position == last == first.stream.position)
+        node.gateway.watches.changes.clear_cache()
+        node.storage.sent.clear()
+        specs = [WatchSpec(Range.of_key(b"limit/%d" % number), 0) for number in range(50)]
+        streams = [await node.gateway.watches.open(spec, sse) for spec in specs]
+        with patch.object(WatchFilter, "match", autospec=True, side_effect=WatchFilter.match) as match:
+            watchers = [*map(Watcher, streams)]
+            for number, watcher in enumerate(watchers):
+                await watcher.until(reached(watcher, 3_001 + number))
+                check_chain(watcher, 0)
+        assert match.call_count < 3_000
+        assert [getattr(message, "from_revision", 0) for message in node.storage.sent].count(1) == 1
+        for watcher in (first, *watchers):
+            await watcher.close()
+
+    run()
+
+
+@with_range_node
+async def test_a_slow_or_very_old_watch_holds_up_no_other(node: RangeNode) -> None:
+    """Planted bug: a watch needs one of the slots for fetching although its page is cached."""
+    last = node.storage.write(*({b"k%d" % (number % 2): b"1"} for number in range(4_000)))
+    unread = await node.gateway.watches.open(WatchSpec(ALL, 2_000), sse)
+    chunks = unread.chunks()
+    for _ in range(2):
+        await anext(chunks)
+    await Watcher.until(Mock(events=[]), lambda: node.gateway.watches.ring.position == last)
+    streams = [
+        await node.gateway.watches.open(WatchSpec(ALL, start), sse) for start in range(watch_history.FETCHES_MAX)
+    ]
+    recent_stream = await node.gateway.watches.open(WatchSpec(Range.of_key(b"k1"), 2_500), sse)
+    node.storage.held = True
+    old = [*map(Watcher, streams)]
+    await settle()
+    recent = Watcher(recent_stream)
+    await recent.until(reached(recent, last))
+    assert recent.revisions == [*range(2_502, last + 1, 2)]
+    assert not any(watcher.changes for watcher in old)
+    unread.close()
+    for watcher in (recent, *old):
+        await watcher.close()
+
+
+@pytest.mark.repeats("seed")
+@pytest.mark.parametrize("seed", range(10))
+def test_a_page_leaves_out_only_events_of_other_keys(seed: int) -> None:
+    """Planted bugs: events with many keys are left out; the last event is left out, so a watch never passes it."""
+    rng = random.Random(seed)
+    keys = [b"%03d" % number for number in range(1_000)]
+
+    def flat() -> list[bytes | None]:
+        chosen = rng.sample(keys, rng.choice([0, 2, 3, INDEXED_KEYS_MAX, INDEXED_KEYS_MAX + 1] + 20 * [1]))
+        return [part for key in sorted(chosen) for part in (key, None)]
+
+    page = EventPage([(revision, 0, flat(), None) for revision in range(1, 301)])
+    for key in rng.sample(keys, 30):
+        watched = rng.choice([Range.of_key(key), Range.of_prefix(key[:2]), Range(key, b""), Range(b"", key)])
+        matches = WatchFilter(watched, False, sse.change_body).match
+        position = start = rng.randrange(300)
+        found = []
+        while position < 300:
+            events = page.candidates(watched, position, 50)
+            assert 0 < len(events) <= 50
+            found += filter(matches, events)
+            position = events[-1][0]
+        assert found == [*filter(matches, page.events[start:])]

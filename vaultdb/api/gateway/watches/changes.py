@@ -14,6 +14,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.watches.page import EventPage
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.encoding.pages import MARKER
@@ -42,7 +43,9 @@ class ChangeReader:
 
     def __init__(self, storage: IpcChannel) -> None:
         self._storage = storage
-        self._pages: deque[ChangesReply] = deque(maxlen=PAGES_KEPT)
+        self._pages: deque[EventPage] = deque(maxlen=PAGES_KEPT)
+        self._requested: dict[int, asyncio.Event] = {}
+        """The first revisions of the pages that are being fetched, each with an event that is set afterwards."""
         self._large: tuple[int, asyncio.Task[ChangesReply | None]] | None = None
         """The large revision that was last requested for watches, and the task that fetches it for all of them."""
         self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
@@ -105,21 +108,36 @@ class ChangeReader:
             changes.revision, changes.oldest, [_without_internal_keys(parts[0], for_watches)], is_large=True
         )
 
-    async def page(self, from_revision: int) -> ChangesReply | None:
-        """Return a page of events from `from_revision` on, for a watch that is catching up, or None if storage does not
-        reply. The page may come from the cache. The keys of each event are sorted.
+    async def page(self, revision: int) -> EventPage | None:
+        """Return a page with this revision, for a watch that is catching up, or None if storage does not reply. The
+        page may come from the cache, and may begin earlier. The keys of each event are sorted.
         """
-        async with self._fetch_slots:
-            for page in self._pages:
-                first, last = page.events[0][EVENT_REVISION], page.events[-1][EVENT_REVISION]
-                if first <= from_revision <= last:
-                    return page._replace(events=page.events[from_revision - first :])
-            changes = await self.fetch(from_revision, for_watches=True)
-            if changes is not None and changes.events and not changes.is_large:
-                self._pages.append(changes)
-            return changes
+        if (page := self._cached(revision)) is None and revision in self._requested:
+            await self._requested[revision].wait()
+            page = self._cached(revision)
+        if page is not None:
+            return page
+        fetched = self._requested.setdefault(revision, asyncio.Event())
+        try:
+            async with self._fetch_slots:
+                return self._cached(revision) or await self._fetch_page(revision)
+        finally:
+            fetched.set()
+            if self._requested.get(revision) is fetched:
+                del self._requested[revision]
 
-    async def retained_page(self, watched: Range, first: int, last: int) -> ChangesReply | None:
+    def _cached(self, revision: int) -> EventPage | None:
+        return next((page for page in self._pages if page.has(revision)), None)
+
+    async def _fetch_page(self, from_revision: int) -> EventPage | None:
+        if (changes := await self.fetch(from_revision, for_watches=True)) is None:
+            return None
+        page = EventPage(changes.events, changes.oldest)
+        if changes.events and not changes.is_large:
+            self._pages.append(page)
+        return page
+
+    async def retained_page(self, watched: Range, first: int, last: int) -> EventPage | None:
         """Return a page of the changes to the range `watched`, read from the history that retention rules keep. The
         page starts at revision `first`, and ends at revision `last` or earlier. Returns None if storage does not reply
         or is busy.
@@ -138,12 +156,12 @@ class ChangeReader:
                 await asyncio.sleep(0 if self._stopped else _BUSY_PAUSE_S)
                 return None
         if found.oldest > first:
-            return ChangesReply(found.revision, found.oldest, [])
+            return EventPage([], found.oldest)
         events = [
             (revision, clock_ms, _without_purged(flat), by) for revision, clock_ms, flat, by, _ in found.result.rows
         ]
         covered = last if found.result.next_revision is None else found.result.next_revision - 1
-        return ChangesReply(found.revision, found.oldest, [(first, 0, [], None), *events, (covered, 0, [], None)])
+        return EventPage([(first, 0, [], None), *events, (covered, 0, [], None)])
 
     async def _query(self, request: MakeRequest) -> Any:
         if self._stopped:

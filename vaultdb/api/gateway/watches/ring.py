@@ -15,6 +15,7 @@ from itertools import islice
 from vaultdb import limits
 from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import ChannelIndex, MatchedChange, WatchChannel
+from vaultdb.api.gateway.watches.page import EventPage
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
@@ -28,6 +29,8 @@ MATCHES_MAX = 131_072
 """The maximum number of matches that the ring buffer holds. An event counts once for each distinct watched range that
 it matches.
 """
+PAGE_EVENTS = 512
+"""The number of revisions in a page of the ring buffer, for watches that are behind."""
 PAUSE_S = 0.002
 """The pause before storage is asked for changes again, after it has returned some. The changes made during the pause
 then arrive together in the next reply.
@@ -60,6 +63,8 @@ class EventRing:
         self._on_gap = on_gap
         self._events: deque[tuple[ChangeEvent, list[WatchChannel], int]] = deque()
         """The buffered events, each with the channels (groups of watches) that it matched and its size in bytes."""
+        self._pages: dict[int, EventPage] = {}
+        """The pages that watches have asked for, by their revisions divided by PAGE_EVENTS."""
         self._ring_bytes = 0
         self._matches = 0
         self._large_revision = 0
@@ -91,10 +96,14 @@ class EventRing:
             self._reader = None
             self._reset(0)
 
-    def events(self, from_revision: int, count: int) -> list[ChangeEvent]:
-        """Return at most `count` events, starting at `from_revision`, which must be in the ring."""
-        begin = from_revision - self.first
-        return [event for event, _, _ in islice(self._events, begin, begin + count)]
+    def page(self, revision: int) -> EventPage:
+        """Return the page with this revision, which must be in the ring."""
+        number = revision // PAGE_EVENTS
+        if (page := self._pages.get(number)) is None or not page.has(revision):
+            begin = number * PAGE_EVENTS - self.first
+            events = [event for event, _, _ in islice(self._events, max(begin, 0), begin + PAGE_EVENTS)]
+            page = self._pages[number] = EventPage(events)
+        return page
 
     async def _read(self) -> None:
         while True:
@@ -139,7 +148,8 @@ class EventRing:
             self._on_changes(channel)
 
     def _drop_oldest(self) -> None:
-        _, channels, size_bytes = self._events.popleft()
+        event, channels, size_bytes = self._events.popleft()
+        self._pages.pop(event[EVENT_REVISION] // PAGE_EVENTS, None)
         self._ring_bytes -= size_bytes
         self._matches -= len(channels)
         for channel in channels:

@@ -1,8 +1,8 @@
 """One watch: its position in the history of the store, and the choice of what to send next.
 
 All matching changes up to `position` have been passed to the connection. A watch that is up to date (*synced*) takes
-changes from the channel that it shares with all watches of its range. A watch that is behind reads the ring buffer of
-recent events, or storage, by itself until it has caught up.
+changes from the channel that it shares with all watches of its range. A watch that is behind looks up its range in
+shared pages of the ring buffer or of storage's history, until it has caught up.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from vaultdb import limits
 from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import LARGE_BYTES, MatchedChange, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
+from vaultdb.api.gateway.watches.page import EventPage
 from vaultdb.api.gateway.watches.ring import EventRing
-from vaultdb.api.model.watches import ChangesReply, WatchEncoder
+from vaultdb.api.model.watches import WatchEncoder
 from vaultdb.kv.store import EVENT_REVISION, split_changes
 from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
@@ -176,8 +177,9 @@ class WatchStream:
         yield self._progress()
         try:
             while True:
-                text = self._from_channel() if self._is_synced() else await self._catch_up()
-                if text is None and (self._waits_for_memory or self._is_synced()):
+                was_synced = self._is_synced()
+                text = self._from_channel() if was_synced else await self._catch_up()
+                if text is None and (self._waits_for_memory or was_synced):
                     await self._wait()
                     text = self._from_channel() if self._is_synced() else None
                 if self._hub.stopping:
@@ -302,10 +304,14 @@ class WatchStream:
         changes, or None if there is nothing to send. Raises _WatchEnded.
         """
         ring = self._hub.ring
-        if self.position >= ring.position:
+        text = await self._next_missed() if self.position < ring.position else None
+        if self.position >= ring.position:  # After any wait, the watch could be behind again.
             self._channel = self._hub.subscribe(self)
             self._next, self._generation = self._channel.end, ring.generation
-            return None
+        return text
+
+    async def _next_missed(self) -> bytes | None:
+        ring = self._hub.ring
         if self._behind_since_ns == 0:
             self._behind_since_ns = monotonic_ns()
         elif monotonic_ns() - self._behind_since_ns > BEHIND_S * NS_PER_S:
@@ -316,34 +322,35 @@ class WatchStream:
                     f" it is still {behind} revisions behind after {BEHIND_S} s"
                 )
             )
+        await loop_slices.checkpoint("watch")
+        page: EventPage | None
         if self.position + 1 >= ring.first:
-            events = ring.events(self.position + 1, CHUNK_EVENTS_MAX)
+            page = ring.page(self.position + 1)
         else:
             try:
                 async with asyncio.timeout(PAGE_S):
-                    changes = await self._older_page()
+                    page = await self._older_page()
             except TimeoutError:
                 return None
-            if changes is None:
+            if page is None:
                 return None
-            follows = changes.events[0][EVENT_REVISION] if changes.events else changes.oldest
+            follows = page.events[0][EVENT_REVISION] if page.events else page.oldest
             if follows > self.position + 1:
                 message = (
                     f"the changes after revision {self.position} are no longer kept on this node;"
                     " read the keys again and start a new watch"
                 )
                 raise _WatchEnded(self._encoder.compacted(follows, message))
-            events = changes.events[:CHUNK_EVENTS_MAX]
-        if not events:
+            await loop_slices.checkpoint("watch")
+        if not (events := page.candidates(self.watch_filter.range, self.position, CHUNK_EVENTS_MAX)):
             return None
-        await loop_slices.checkpoint("watch")
         matched = [change for event in events if (change := self.watch_filter.match(event)) is not None]
         text, taken = self._encode(matched)
         if taken == len(matched):
             self.position = max(self.position, events[-1][EVENT_REVISION])
         return text
 
-    async def _older_page(self) -> ChangesReply | None:
+    async def _older_page(self) -> EventPage | None:
         """Fetch the next events for a watch that is catching up. They come from storage's history of recent events or,
         if that no longer has them, from the older changes that retention rules keep. A watch that may match pub/sub
         messages cannot use those older changes, because messages are never retained.
