@@ -17,7 +17,7 @@ from bench.harness.cluster import LocalCluster
 from tests.client.scripted import Cluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client, errors
-from vaultdb.api.gateway.scans.views import CURSORS_MAX
+from vaultdb.api.gateway.scans.cursor_table import CURSORS_MAX
 from vaultdb.cli import cli
 from vaultdb.client import Key
 from vaultdb.client._core.reading import ranges
@@ -55,7 +55,7 @@ def test_long_scans_and_consumers_leave_no_cursor(memory_node: MemoryNode, any_c
     assert len(list(any_client.scan("t/", limit=10_001))) == 10_001
     with any_client.consume("t/", "risk", ttl_s=3_600) as consumer:
         assert next(consumer).number == 1
-    assert not memory_node._api.scans.views._kept
+    assert not memory_node._api.scans.views.cursors.kept
 
 
 def test_a_cursor_is_renewed_before_the_node_would_drop_it() -> None:

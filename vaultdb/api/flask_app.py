@@ -218,7 +218,7 @@ class _ServiceBackend(Backend):
         service, headers = self._enter(headers, request.remote_addr or "")
         return Caller(cast(Node, _ServiceNode(service)), headers)
 
-    def limit(self) -> AbstractContextManager[None]:
+    async def place(self) -> AbstractContextManager[object]:
         return nullcontext()
 
 
@@ -236,6 +236,9 @@ class _ServiceNode:
             return getattr(self.service, name)(*arguments, **options)
 
         return call
+
+    def admin(self) -> _ServiceNode:
+        return self
 
     async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
         if type(command) is HoldingTxn:  # A service does not know its first comparison. The client then does without.

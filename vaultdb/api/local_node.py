@@ -9,7 +9,6 @@ from functools import partial
 
 from vaultdb.api.auth.write_audit import WriteAudit
 from vaultdb.api.gateway.backup import Backup, BackupManager
-from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
 from vaultdb.api.gateway.ipc.channel import IpcTransport
@@ -66,7 +65,8 @@ class LocalNode(Gateway):
         self._write_audit = WriteAudit(prefixes) if prefixes else None
         self._process_stats = process_stats
         self._supervision = supervision
-        self._health_check_limit = ConcurrencyLimit(_HEALTH_CHECKS_MAX, "cluster health checks")
+        self._admin.on_log_level = self._set_log_level
+        self._health_check_limit = self.concurrency_limit(_HEALTH_CHECKS_MAX, "cluster health checks")
 
     def propose(
         self,
@@ -95,15 +95,13 @@ class LocalNode(Gateway):
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
         return {"node": self._config.name} | self._counters.load.report(may_read)
 
-    async def set_log_level(self, level: LogLevel) -> Fields:
+    def _set_log_level(self, level: LogLevel) -> Fields:
         self._supervision.set_log_level(level)
         return {"level": level, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:
-        """Check the health of the whole cluster, and return the problems found. Raises Busy if too many checks are
-        running.
-        """
-        with self._health_check_limit:
+        """Check the health of the whole cluster, and return the problems found. Raises Rejected."""
+        with await self._health_check_limit.acquire():
             return await cluster_health.check_cluster(self._config, await self.status(), token)
 
     async def backup(self, *, is_stale: bool) -> Backup:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
+from tests.api.conversation import turns
 from tests.api.links import ScriptedNode, failure_of, scripted, turn
-from vaultdb.api.gateway import gateway
-from vaultdb.errors import Busy, ChangeRefused, Unavailable, Unknown
+from vaultdb.api.gateway import administration, gateway
+from vaultdb.errors import ChangeRefused, Unavailable, Unknown
 from vaultdb.wire import ipc
 
 CHANGES = [{"change": "remove", "id": 3}]
@@ -14,7 +15,7 @@ CHANGES = [{"change": "remove", "id": 3}]
 
 @scripted
 async def test_a_request_is_one_message_and_returns_the_reply_document(node: ScriptedNode) -> None:
-    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+    pending = asyncio.ensure_future(node.gateway.admin().change_members(CHANGES))
     await turn()
     number, deadline_ns, operation, argument = node.consensus.take(ipc.Admin)
     assert node.has_timeout(5_000, deadline_ns)
@@ -34,7 +35,7 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
         ("unavailable", Unavailable),
         ("unknown_outcome", Unknown),
     ):
-        pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+        pending = asyncio.ensure_future(node.gateway.admin().change_members(CHANGES))
         await turn()
         number = node.consensus.take(ipc.Admin)[0]
         node.consensus.send(ipc.Rejected, number, code, "why", None)
@@ -47,9 +48,9 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
 async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a request that was sent, and may have taken effect, is never reported as rejected."""
     for request, kind in (
-        (node.gateway.change_members(CHANGES), Unknown),
-        (node.gateway.transfer_leadership(None), Unknown),
-        (node.gateway.upgrade(), Unknown),
+        (node.gateway.admin().change_members(CHANGES), Unknown),
+        (node.gateway.admin().transfer_leadership(None), Unknown),
+        (node.gateway.admin().upgrade(), Unknown),
         (node.gateway.members(), Unavailable),
     ):
         pending = asyncio.ensure_future(request)
@@ -64,7 +65,7 @@ async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: S
 @scripted
 async def test_an_unsent_change_is_unavailable(node: ScriptedNode) -> None:
     node.consensus.is_reachable = False
-    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+    pending = asyncio.ensure_future(node.gateway.admin().change_members(CHANGES))
     await turn()
     node.later(5_100)
     assert isinstance(await failure_of(pending), Unavailable)
@@ -75,7 +76,7 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
     """Promise: a change is not resent if consensus restarts while it is in flight. Planted bug: the change has a
     `resend_after_ns`.
     """
-    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+    pending = asyncio.ensure_future(node.gateway.admin().change_members(CHANGES))
     question = asyncio.ensure_future(node.gateway.members())
     await turn()
     assert [message.argument for message in node.consensus.sent] == [CHANGES, None]
@@ -91,23 +92,35 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
 
 
 @scripted
-async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
-    pending = [asyncio.ensure_future(node.gateway.members()) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
-    await turn()
-    assert isinstance(await failure_of(node.gateway.members()), Busy)
-    for message in node.consensus.sent:
-        node.consensus.send(ipc.Document, message.batch, {})
-    node.consensus.sent.clear()
+async def test_requests_in_flight_are_bounded_and_clients_do_not_wait_for_administration(node: ScriptedNode) -> None:
+    """Planted bug: the member list shares a limit with changes, or the stale list with the leader's."""
+    kinds = {
+        "upgrade": (node.gateway.admin().upgrade, administration.REQUESTS_MAX),
+        "members": (node.gateway.members, gateway.LEADER_QUERIES_MAX),
+        "members_here": (lambda: node.gateway.members(is_stale=True), gateway.LOCAL_QUERIES_MAX),
+    }
+    pending = [asyncio.ensure_future(request()) for request, places in kinds.values() for _ in range(places + 1)]
+    for expected in ([name for name, (_, places) in kinds.items() for _ in range(places)], [*kinds]):
+        await turns()
+        sent, node.consensus.sent = node.consensus.sent, []
+        assert [message.operation for message in sent] == expected
+        for message in sent:
+            node.consensus.send(ipc.Document, message.batch, {})
     assert await asyncio.gather(*pending) == [{}] * len(pending)
-    again = asyncio.ensure_future(node.gateway.members())
+
+
+@scripted
+async def test_a_change_that_is_still_waiting_when_the_node_stops_is_rejected(node: ScriptedNode) -> None:
+    upgrades = [asyncio.ensure_future(node.gateway.admin().upgrade()) for _ in range(administration.REQUESTS_MAX + 1)]
     await turn()
-    node.consensus.send(ipc.Document, node.consensus.take(ipc.Admin)[0], {})
-    assert await again == {}
+    node.gateway.close()
+    errors = await asyncio.gather(*upgrades, return_exceptions=True)
+    assert [*map(type, errors)] == [Unknown] * administration.REQUESTS_MAX + [Unavailable]
 
 
 @scripted
 async def test_a_stopping_node_ends_changes_as_unknown_and_rejects_new_ones(node: ScriptedNode) -> None:
-    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+    pending = asyncio.ensure_future(node.gateway.admin().change_members(CHANGES))
     await turn()
     node.gateway.close()
     assert isinstance(await failure_of(pending), Unknown)

@@ -567,7 +567,10 @@ async def test_digest_and_its_bound(node: ScriptedNode) -> None:
     """Promise: at most DIGESTS_MAX digests run at once, and they are requested again if storage dies."""
     digests = [asyncio.ensure_future(node.gateway.digest()) for _ in range(DIGESTS_MAX)]
     await turn()
-    assert isinstance(await failure_of(node.gateway.digest()), Busy)
+    waiting = asyncio.ensure_future(node.gateway.digest())
+    await turn()
+    assert len(node.storage.sent) == DIGESTS_MAX
+    waiting.cancel()
     node.storage.die()
     node.storage.sent.clear()
     node.storage.come_back()

@@ -4,23 +4,52 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import ExitStack
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from tests.api.conversation import until
 from tests.api.links import ME, read_one
 from tests.api.ranges import RangeNode, settle, with_range_node
 from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
-from vaultdb.api.gateway.scans import scanner, views
+from vaultdb.api.gateway.scans import cursor_table, scanner
+from vaultdb.api.gateway.scans.cursor_table import ALL_CURSORS_MAX, CURSORS_MAX
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.http.protocol import json_rows, ndjson
+from vaultdb.api.model.concurrency import Requester, serving
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import OpenScan, ScanSpec
 from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.runtime import loop_slices
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire import ipc
+
+
+@pytest.fixture(autouse=True)
+def _still_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Cursors age only in `age_cursors`."""
+    monkeypatch.setattr(cursor_table, "monotonic_ns", lambda: 0)
+
+
+def age_cursors(node: RangeNode, ms: int) -> None:
+    node.gateway.scans.views.cursors.sweep(ms * NS_PER_MS)
+
+
+async def first_page(node: RangeNode, token: str = "", connection: object = None) -> dict[str, Any]:
+    with serving(Requester(token, connection)):
+        return await page(node, ScanSpec(limit=10))
+
+
+async def waiting_scans(node: RangeNode, count: int, token: str = "") -> list[asyncio.Task[dict[str, Any]]]:
+    """Start scans, and return once they all wait for a cursor."""
+    limit = node.gateway.scans.views.cursors.limit
+    expected, tasks = limit.waiting + count, [asyncio.create_task(first_page(node, token)) for _ in range(count)]
+    await until(lambda: limit.waiting == expected)
+    return tasks
 
 
 def fill(node: RangeNode, count: int) -> None:
@@ -52,17 +81,114 @@ async def test_the_same_page_can_be_read_again(node: RangeNode) -> None:
 
 
 @with_range_node
-async def test_cursors_are_bounded_and_the_longest_idle_is_evicted(node: RangeNode) -> None:
-    """Promise: clients that fetch only the first page do not prevent others from scanning."""
+async def test_a_new_scan_waits_until_the_longest_idle_cursor_is_two_seconds_old(node: RangeNode) -> None:
+    """Promise: scans that start together do not evict each other, but abandoned cursors prevent nobody from
+    scanning. Planted bugs: a new scan evicts at once; the gateway does not sweep the cursors.
+    """
     fill(node, 50)
-    pages = [await page(node, ScanSpec(limit=10)) for _ in range(views.CURSORS_MAX)]
+    pages = [await first_page(node) for _ in range(CURSORS_MAX)]
     await following(node, pages[0]["cursor"])
-    pages.append(await page(node, ScanSpec(limit=10)))
-    await asyncio.sleep(0)
-    assert node.storage.views == views.CURSORS_MAX
+    (waiting,) = await waiting_scans(node, 1)
+    age_cursors(node, 1_999)
+    await settle()
+    assert not waiting.done()
+    node.later(2_000)
+    assert (await waiting)["more"]
+    await settle()
+    assert node.storage.views == CURSORS_MAX
     with pytest.raises(CursorExpired):
         await following(node, pages[1]["cursor"])
     assert (await following(node, pages[0]["cursor"]))["revision"] == 50
+
+
+@with_range_node
+async def test_waiting_scans_hold_nothing_that_other_requests_need(node: RangeNode) -> None:
+    """Planted bug: a scan waits for a cursor in its place for a page, or with its snapshot."""
+    fill(node, 50)
+    pages = [await first_page(node) for _ in range(CURSORS_MAX)]
+    waiting = await waiting_scans(node, CURSORS_MAX - 1)
+    waiting.append(asyncio.create_task(open_stream(node, ScanSpec(limit=10))))
+    await until(lambda: node.gateway.scans.views.cursors.limit.waiting == CURSORS_MAX == node.storage.views)
+    assert node.gateway.scans.streams == 0
+    assert not (await page(node, ScanSpec(limit=100)))["more"]
+    assert not (await page(node, ScanSpec(limit=10, is_final=True)))["more"]
+    for one in pages:
+        assert len((await following(node, one["cursor"], 100))["keys"]) == 40
+    *first_pages, stream = await asyncio.gather(*waiting)
+    last_line = b"".join([chunk async for chunk in stream.chunks()]).splitlines()[-1]
+    stream.close()
+    for one in (*first_pages, json.loads(last_line)):
+        assert len((await following(node, one["cursor"], 100))["keys"]) == 40
+    assert node.gateway.scans.views.cursors.limit.in_flight == 0
+
+
+@with_range_node
+async def test_a_cursor_is_not_evicted_while_its_next_page_waits(node: RangeNode) -> None:
+    fill(node, 50)
+    pages = [await first_page(node) for _ in range(CURSORS_MAX)]
+    (waiting,) = await waiting_scans(node, 1)
+    with ExitStack() as places:
+        for _ in range(scanner.PAGES_MAX):
+            places.push(await node.gateway.scans._page_limit.acquire())
+        continuation = asyncio.create_task(following(node, pages[0]["cursor"]))
+        await settle()
+        age_cursors(node, 2_000)
+    assert (await continuation)["more"]
+    assert (await waiting)["more"]
+
+
+@with_range_node
+async def test_one_token_cannot_keep_all_cursors(node: RangeNode) -> None:
+    fill(node, 50)
+    others = [await first_page(node, "other") for _ in range(ALL_CURSORS_MAX - CURSORS_MAX - 1)]
+    for _ in range(CURSORS_MAX):
+        await first_page(node, "greedy")
+    waiting = await waiting_scans(node, 2, "greedy")
+    others.append(await first_page(node, "other"))
+    age_cursors(node, 2_000)
+    await asyncio.gather(*waiting)
+    for one in others:  # Evicting these would not have helped.
+        await following(node, one["cursor"])
+
+
+@with_range_node
+async def test_a_connection_that_abandons_cursors_replaces_its_own_without_waiting(node: RangeNode) -> None:
+    fill(node, 50)
+    other, connection = await first_page(node, "", object()), object()
+    for _ in range(3 * CURSORS_MAX):
+        await first_page(node, "", connection)
+    await following(node, other["cursor"])
+
+
+@with_range_node
+async def test_a_token_that_abandons_cursors_waits_once_and_again_when_it_misses_one(node: RangeNode) -> None:
+    fill(node, 50)
+    other, continued = await first_page(node, "other"), await first_page(node)
+    pages = [await first_page(node) for _ in range(CURSORS_MAX - 1)]
+    await following(node, continued["cursor"])
+    waiting = await waiting_scans(node, cursor_table.ABANDONED_MAX)
+    age_cursors(node, 2_000)
+    await asyncio.gather(*waiting)
+    for _ in range(3 * CURSORS_MAX):
+        await first_page(node)
+    for one in (other, continued):
+        await following(node, one["cursor"])
+    with pytest.raises(CursorExpired):
+        await following(node, pages[0]["cursor"])
+    (again,) = await waiting_scans(node, 1)
+    again.cancel()
+
+
+@with_range_node
+async def test_cursors_that_were_abandoned_long_ago_do_not_make_new_scans_evict_each_other(node: RangeNode) -> None:
+    fill(node, 50)
+    for _ in range(CURSORS_MAX):
+        await first_page(node)
+    waiting = await waiting_scans(node, CURSORS_MAX)
+    age_cursors(node, 10_000)
+    await asyncio.gather(*waiting)
+    (following_scan,) = await waiting_scans(node, 1)
+    following_scan.cancel()
 
 
 @with_range_node
@@ -122,13 +248,23 @@ async def test_later_pages_are_never_read_from_a_different_state(node: RangeNode
 
 
 @with_range_node
-async def test_streams_and_counts_are_bounded(node: RangeNode) -> None:
+async def test_streams_are_bounded_and_delay_no_small_request(node: RangeNode) -> None:
+    """Planted bugs: counts or listings share the limit of streams; a short listing waits for long ones."""
     fill(node, 5_000)
     streams = [await open_stream(node, ScanSpec()) for _ in range(scanner.STREAMS_MAX)]
-    for refused in (open_stream(node, ScanSpec()), node.gateway.scans.count(ScanSpec())):
-        with pytest.raises(Busy, match="concurrent"):
-            await refused
+    listings = [node.gateway.scans.rows(ScanSpec()) for _ in range(scanner.STREAMS_MAX + 1)]
+    for listing in listings[1:]:
+        await anext(listing)
+    waiting = [asyncio.ensure_future(one) for one in (open_stream(node, ScanSpec()), anext(listings[0]))]
+    assert (await node.gateway.scans.count(ScanSpec()))[0].keys == 5_000
+    assert [len(rows) async for rows in node.gateway.scans.rows(ScanSpec(Range.of_prefix(b"k0000")))] == [10]
     assert (await page(node, ScanSpec(limit=10)))["more"]
+    assert not any(one.done() for one in waiting)
+    streams[0].close()
+    streams.append(await waiting[0])
+    for listing in listings[1:]:
+        await listing.aclose()
+    assert len(await waiting[1]) + sum([len(rows) async for rows in listings[0]]) == 5_000
     for stream in streams:
         stream.close()
         stream.close()
@@ -149,8 +285,11 @@ async def test_an_abandoned_count_keeps_its_slot(node: RangeNode) -> None:
     for one in pending:
         one.cancel()
     await asyncio.gather(*pending, return_exceptions=True)
-    with pytest.raises(Busy):
-        await node.gateway.scans.count(spec)
+    waiting = asyncio.ensure_future(node.gateway.scans.count(spec))
+    await settle()
+    assert len(node.storage.sent) == scanner.STREAMS_MAX
+    waiting.cancel()
+    await settle()
     node.storage.send(ipc.Page, node.storage.sent[-1].batch, 1, 1, 0, [], False, 7, b"")
     await settle()
     assert node.gateway.scans.streams == scanner.STREAMS_MAX - 1
@@ -205,10 +344,9 @@ async def test_a_page_that_waits_for_a_revision_reports_the_cause(node: RangeNod
 async def test_pages_in_flight_are_bounded(node: RangeNode) -> None:
     fill(node, 50)
     node.storage.held = True
-    pending = [asyncio.ensure_future(page(node, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX)]
+    pending = [asyncio.ensure_future(page(node, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX + 1)]
     await settle()
-    with pytest.raises(Busy):
-        await page(node, ScanSpec(limit=10))
+    assert len(node.storage.sent) == scanner.PAGES_MAX
     node.storage.held = False
     node.storage.restart()
     await asyncio.gather(*pending)

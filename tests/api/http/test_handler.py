@@ -15,12 +15,13 @@ from tests.api.frontends import handler_of
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.access import BACKEND_KEY, INFO_REQUESTS_MAX
+from vaultdb.api.http.access import INFO_REQUESTS_MAX
 from vaultdb.api.http.app import default_app
 from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.protocol.responses import HttpAnswer
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.load.node_load import NodeLoad
+from vaultdb.api.model import concurrency
 from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
@@ -58,18 +59,20 @@ async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
 
 
 @pytest.mark.parametrize("path", ["/status", "/health/ready", "/digest"])
-def test_queries_in_flight_are_bounded(path: str) -> None:
+def test_queries_in_flight_are_bounded(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: each path has its own limit on concurrent queries to the other processes, so it cannot block another
-    path. Finished queries free their slots.
+    path, or a liveness probe. Finished queries free their slots for those that wait.
     """
+    monkeypatch.setattr(concurrency, "WAITING_MAX", 5)
 
     async def main() -> None:
         node = SlowNode()
         other = "/status" if path == "/health/ready" else "/health/ready"
         handler = handler_of(node)
-        waiting = [asyncio.create_task(get(handler, path)) for _ in range(INFO_REQUESTS_MAX)]
+        waiting = [asyncio.create_task(get(handler, path)) for _ in range(INFO_REQUESTS_MAX + 5)]
         await turns()
         assert await get(handler, path) == 429
+        assert await get(handler, "/health/live") == 200
         waiting.append(asyncio.create_task(get(handler, other)))
         await turns()
         node.unblocked.set()
@@ -115,10 +118,10 @@ def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
     """Catches: the path of every OPTIONS request, which needs no token, stayed in memory."""
 
     async def main() -> None:
-        handler = handler_of(SlowNode())
+        handler = handler_of(node := SlowNode())
         for number in range(5):
             assert await get(handler, f"/key/{number}", "OPTIONS") == 204
-        assert not handler.extra_environ[BACKEND_KEY]._limits
+        assert not [name for name in node._limits if "/" in name]
 
     asyncio.run(main())
 

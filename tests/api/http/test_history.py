@@ -264,6 +264,7 @@ def test_if_match_cannot_be_combined_with_a_revision(frontend: HistoryFrontend) 
 
 def test_history_queries_are_bounded(frontend: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frontend.node.gateway._history._limit, "in_flight", QUERIES_MAX)
+    monkeypatch.setattr(frontend.node.gateway._history._limit, "_timeout_ms", 1)
     assert frontend.get("/history?key=a").status == 429
 
 

@@ -129,9 +129,9 @@ async def test_the_space_of_a_collection_comes_back_in_steps(port, command, dura
 
 @with_list
 async def test_a_purge_removes_the_pages_of_an_overwritten_collection(port):
-    await port.node.purge(b"l")
+    await port.node.admin().purge(b"l")
     assert await port.ask_all(("LRANGE", "l", 0, -1), ("SET", "l", 1)) == [ITEMS, b"OK"]
-    await port.node.purge(b"l")
+    await port.node.admin().purge(b"l")
     assert not port.pages
 
 

@@ -17,18 +17,20 @@ import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import cached_property, partial
 from itertools import takewhile
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
+from vaultdb.api.auth.authorized_admin import AuthorizedAdministration
 from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, RateLimiter
-from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS, Rights
-from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
+from vaultdb.api.auth.rights import ARCHIVE, BACKUP, METRICS, Rights
+from vaultdb.api.auth.token_admin import TokenManager
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.load.large_hashes import without_key
-from vaultdb.api.model import admin_replies, idempotency
-from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
+from vaultdb.api.model import idempotency
+from vaultdb.api.model.admin import Administration, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.chunks import OpenBackup
+from vaultdb.api.model.concurrency import ConcurrencyLimit
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.holds import HoldingTxn
 from vaultdb.api.model.idempotency import IdempotencyKeys
@@ -38,10 +40,8 @@ from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, Recheck, WriteOutcome
 from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
-from vaultdb.config import LogLevel
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
 from vaultdb.kv.commands import KIND_FIELD, Command
-from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
@@ -140,6 +140,12 @@ class AuthorizedNode(AwaitableKeys):
 
     async def recheck_token(self, keys: Sequence[bytes]) -> None:
         await self._recheck(Rights.check_read, keys)
+
+    async def recheck_rights(self, check: Callable[[Rights], None]) -> None:
+        await self._recheck(lambda rights, _: check(rights), [None])
+
+    def concurrency_limit(self, places: int, description: str) -> ConcurrencyLimit:
+        return self._node.concurrency_limit(places, description)
 
     async def _rechecked(self, keys: Range, result: T) -> T:
         """Return what has been read from a range, if the token may still read it."""
@@ -377,80 +383,17 @@ class AuthorizedNode(AwaitableKeys):
     async def versions(self) -> Fields:
         return await self._node.versions()
 
-    async def change_members(self, changes: list[Fields]) -> Fields:
-        """A join token may add one member. It is consumed first, even if adding the member then fails."""
-        may = self._rights.may
-        if JOIN in may and MEMBERS not in may and [change["change"] for change in changes] == ["add"]:
-            await consume_join_token(self._node, self._principal.token)
-        else:
-            self._rights.check(MEMBERS)
-        return await self._node.change_members(changes)
-
-    async def transfer_leadership(self, member_id: int | None) -> Fields:
-        self._rights.check(MEMBERS)
-        return await self._node.transfer_leadership(member_id)
-
-    async def upgrade(self) -> Fields:
-        self._rights.check(MEMBERS)
-        return await self._node.upgrade()
-
-    async def set_log_level(self, level: LogLevel) -> Fields:
-        self._rights.check(MEMBERS)
-        return await self._node.set_log_level(level)
-
-    async def retention_rules(self) -> admin_replies.Rules:
-        """Even listing the rules needs a right, because they reveal key prefixes."""
-        self._rights.check(MEMBERS)
-        return await self._node.retention_rules()
-
-    async def set_retention(self, rule: PrefixRule) -> admin_replies.RuleSet:
-        self._rights.check(MEMBERS)
-        return await self._node.set_retention(rule)
-
-    async def delete_retention(self, prefix: bytes) -> admin_replies.RuleRemoved:
-        self._rights.check(MEMBERS)
-        return await self._node.delete_retention(prefix)
-
-    async def purge(self, key: bytes, *, by: str = "") -> admin_replies.Purged:
-        self._rights.check_purge(key)
-        return await self._node.purge(key, by=by or self._principal.name)
-
     async def usage(self, spec: UsageSpec) -> Fields:
         self._rights.check_range(*Range.of_prefix(spec.prefix))
         self._admit_reads()
         return await self._rechecked(Range.of_prefix(spec.prefix), await self._node.usage(spec))
 
-    async def disk(self) -> Fields:
-        self._rights.check(METRICS)
-        return await self._node.disk()
-
-    async def compact(self) -> admin_replies.Compaction:
-        self._rights.check(MEMBERS)
-        return await self._node.compact()
-
-    async def compaction(self) -> admin_replies.Compaction:
-        self._rights.check(MEMBERS)
-        return await self._node.compaction()
-
-    async def read_log(self, after: int | None) -> Fields:
-        self._rights.check(ARCHIVE)
-        return await self._node.read_log(after)
-
-    async def claim_archiver(self, claim: ArchiverClaim) -> admin_replies.Archiver:
-        self._rights.check(ARCHIVE)
-        return await self._node.claim_archiver(claim)
-
-    async def release_archiver(self, owner: str) -> admin_replies.Released:
-        self._rights.check(ARCHIVE)
-        return await self._node.release_archiver(owner)
-
-    async def report_archiver(self, report: Fields) -> Fields:
-        self._rights.check(ARCHIVE)
-        return await self._node.report_archiver(report)
-
     async def backup(self, *, is_stale: bool) -> OpenBackup:
         self._rights.check(BACKUP, ARCHIVE)
         return await self._node.backup(is_stale=is_stale)
+
+    def admin(self) -> Administration:
+        return cast(Administration, AuthorizedAdministration(self._node, self._principal.token, self.recheck_rights))
 
     def token_admin(self) -> TokenManager:
         return TokenManager(self._node, self._principal.token)

@@ -8,9 +8,10 @@ gate.py                                 delays the writes to keys that a transac
 pieces.py                               replicates a large transaction in several commands
 pages.py                                reads the pages of collections
 scans/, watches/, history.py            ranges of keys, their changes, and earlier revisions
-backup.py, retention.py, archiving.py   administrative requests
+administration.py                       the entry point for administrative requests
+backup.py, retention.py, archiving.py   some of those requests
 space.py                                what takes up space, and compaction
 readiness.py                            probes whether the node can serve
 ipc/                                    messages to the other processes
-concurrency.py, counters.py, stages.py  limits and measurements
+counters.py, stages.py                  measurements
 """

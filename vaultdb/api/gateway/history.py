@@ -6,11 +6,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.model.concurrency import LimitOf
 from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.results import ReadIndex, Versioned
 from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
@@ -28,17 +28,17 @@ _CLOCK_SKEW_MS_MAX = 30_000
 class HistoryClient:
     """Sends history queries to storage. Its methods raise Rejected."""
 
-    def __init__(self, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int) -> None:
+    def __init__(self, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int, limit_of: LimitOf) -> None:
         self._storage = storage
         self._reads = reads
         self._timeout_ms = timeout_ms
-        self._limit = ConcurrencyLimit(QUERIES_MAX, "history queries")
+        self._limit = limit_of(QUERIES_MAX, "history queries")
 
     async def read(self, spec: HistorySpec) -> HistoryResult:
         """Read an earlier value of a key, the list of its versions, or the differences or changes in a range between
         two revisions. Raises Compacted if the requested state is no longer kept.
         """
-        with self._limit:
+        with await self._limit.acquire():
             if spec.what == ipc.CHANGE_LIST:
                 return await self._changes(spec)
             spec = await self._resolve_times(spec)
@@ -56,7 +56,7 @@ class HistoryClient:
         """Read one page of the keys at an earlier revision. Returns that revision, the reply and the read index. The
         page may be empty although more keys follow.
         """
-        with self._limit:
+        with await self._limit.acquire():
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
         if found.result.known_from is not None:

@@ -4,8 +4,6 @@ storage process acts on (storage/db/retention.py, storage/db/purge.py).
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from vaultdb import limits
 from vaultdb.api.model import admin_replies
 from vaultdb.api.model.levels import LINEARIZABLE
@@ -18,29 +16,22 @@ from vaultdb.kv.encoding.retention import PrefixRule
 from vaultdb.versions import COMMANDS_WITH_COLLECTIONS, COMMANDS_WITH_RETENTION
 
 
-class RetentionNode(KeyAccess, Protocol):
-    async def versions(self) -> Fields: ...
-
-
 async def list_rules(node: KeyAccess) -> admin_replies.Rules:
     found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()
     return {"rules": [_document(rule) for rule in retention.decode_rules(found.value)]}
 
 
-async def set_rule(node: RetentionNode, rule: PrefixRule) -> admin_replies.RuleSet:
-    await _check_supported(node)
+async def set_rule(node: KeyAccess, rule: PrefixRule) -> admin_replies.RuleSet:
     revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _with_rule(value, rule))
     return {**_document(rule), "revision": revision}
 
 
-async def delete_rule(node: RetentionNode, prefix: bytes) -> admin_replies.RuleRemoved:
-    await _check_supported(node)
+async def delete_rule(node: KeyAccess, prefix: bytes) -> admin_replies.RuleRemoved:
     revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _without_rule(value, prefix))
     return {"prefix": prefix.decode(errors="replace"), "revision": revision}
 
 
-async def purge(node: RetentionNode, key: bytes, by: str) -> admin_replies.Purged:
-    await _check_supported(node)
+async def purge(node: KeyAccess, key: bytes, by: str) -> admin_replies.Purged:
     has_garbage = node.commands_in_use >= COMMANDS_WITH_COLLECTIONS
     while has_garbage:  # It may include the old elements of a collection under this key.
         has_garbage = (await write(node, commands.Collect(commands.COLLECT, key), by=by)).body
@@ -48,8 +39,8 @@ async def purge(node: RetentionNode, key: bytes, by: str) -> admin_replies.Purge
     return {"key": key.decode(errors="replace"), "revision": revision}
 
 
-async def _check_supported(node: RetentionNode) -> None:
-    if (await node.versions())["in_use"]["commands"] < COMMANDS_WITH_RETENTION:
+def check_supported(versions: Fields) -> None:
+    if versions["in_use"]["commands"] < COMMANDS_WITH_RETENTION:
         raise ChangeRefused(
             "retention rules and purges are not available until the cluster is upgraded; run `vaultdb cluster upgrade`"
             " first"

@@ -13,13 +13,13 @@ from base64 import b64encode
 from functools import partial
 from typing import Any
 
-from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.ipc.channel import IpcChannel, MakeRequest
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import UsageSpec
+from vaultdb.api.model.concurrency import LimitOf
 from vaultdb.api.model.results import Fields
 from vaultdb.errors import InsufficientStorage, Unavailable, VaultError
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns
@@ -33,27 +33,30 @@ LOG_WAIT_MS = 30_000
 
 
 class SpaceManager:
-    """Implements the operations of `Administration` that concern space. Its methods raise Rejected."""
+    """Implements the operations that concern space. Its methods raise Rejected."""
 
-    def __init__(self, consensus: IpcChannel, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int) -> None:
+    def __init__(
+        self, consensus: IpcChannel, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int, limit_of: LimitOf
+    ) -> None:
         self._consensus = consensus
         self._storage = storage
         self._reads = reads
         self._timeout_ms = timeout_ms
-        self._limit = ConcurrencyLimit(QUERIES_MAX, "disk usage queries")
+        self._usage_limit = limit_of(QUERIES_MAX, "key usage queries")
+        self._limit = limit_of(QUERIES_MAX, "disk usage queries")
         self._task: asyncio.Task[None] | None = None
         self._compaction: admin_replies.Compaction = {"state": "idle", "progress": 0.0, "error": None}
 
     async def usage(self, spec: UsageSpec) -> Fields:
-        with self._limit:
+        with await self._usage_limit.acquire():
             return await self._usage(spec)
 
     async def disk(self) -> Fields:
-        with self._limit:
+        with await self._limit.acquire():
             return await self._query(self._storage, ipc.Disk)
 
     async def compact(self) -> admin_replies.Compaction:
-        with self._limit:
+        with await self._limit.acquire():
             await self._begin_compaction()
         return self.compaction()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, NamedTuple, cast
 
 from flask import current_app, g, request
@@ -16,11 +17,12 @@ from werkzeug.local import LocalProxy
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rate_limits import limit_error
-from vaultdb.api.auth.rights import CLUSTER_RIGHTS
-from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.auth.rights import CLUSTER_RIGHTS, Rights
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.server.loop_flask import current_call
 from vaultdb.api.http.server.request import HttpRequest
+from vaultdb.api.model.admin import Administration
+from vaultdb.api.model.concurrency import Requester
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import WriteResult
@@ -49,7 +51,15 @@ def _callers_node() -> Node:
     return cast(Node, g.caller.node)
 
 
-current_node = cast(Node, LocalProxy(_callers_node))
+class _NodeProxy(LocalProxy[Node]):
+    """Also offers the operations of `Administration` directly, because extensions call them on `current_node`."""
+
+    def __getattr__(self, name: str) -> Any:
+        node = _callers_node()
+        return getattr(node.admin() if name[0] != "_" and name in vars(Administration) else node, name)
+
+
+current_node = cast(Node, _NodeProxy(_callers_node))
 """The node, restricted to the caller's rights. Only `async def` views that are not PUBLIC may use it."""
 
 
@@ -100,13 +110,24 @@ class Caller(NamedTuple):
 
     def check(self, required: tuple[str, ...]) -> None:
         """Raise Forbidden unless the caller has one of these rights."""
-        if self.principal is None or not {ANY_TOKEN, KEYS, PURGE}.isdisjoint(required):
-            return
-        if WRITE in required and self.principal.rights.write:
-            return
-        if required == (WRITE,):
-            raise Forbidden("this request requires a token with write access")
-        self.principal.rights.check(*required)
+        if self.principal is not None:
+            _check(required, self.principal.rights)
+
+    def requester(self, http_request: HttpRequest, required: tuple[str, ...]) -> Requester:
+        """Describe the caller to the limits that its request may wait for. `required` is checked after each wait."""
+        found = Requester("", http_request.connection.load, lambda: http_request.is_cancelled)
+        if (principal := self.principal) is None:
+            return found
+        recheck = partial(principal.node.recheck_rights, partial(_check, required))
+        return found._replace(token=principal.name, recheck=recheck)
+
+
+def _check(required: tuple[str, ...], rights: Rights) -> None:
+    if not {ANY_TOKEN, KEYS, PURGE}.isdisjoint(required) or (WRITE in required and rights.write):
+        return
+    if required == (WRITE,):
+        raise Forbidden("this request requires a token with write access")
+    rights.check(*required)
 
 
 class Backend:
@@ -117,7 +138,6 @@ class Backend:
         self.has_rejoined = False
         """Whether /health/rejoined has succeeded since this process started."""
         self._authenticator = authenticator
-        self._limits: dict[str, ConcurrencyLimit] = {}
 
     async def authenticate(self, path: bytes, headers: Headers) -> Caller:
         """Identify the client of the current request. Raises Rejected."""
@@ -130,10 +150,9 @@ class Backend:
             log_in(call.request, path, principal)
         return Caller(principal.node, scoped_headers(headers, principal), principal)
 
-    def limit(self) -> AbstractContextManager[None]:
-        """Return a context manager that raises Busy if too many requests for the current path are in progress."""
-        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {request.path}")
-        return self._limits.setdefault(request.path, limit)
+    async def place(self) -> AbstractContextManager[object]:
+        """Wait for a place among the requests for the current path. Raises Rejected."""
+        return await self.node.concurrency_limit(INFO_REQUESTS_MAX, f"requests for {request.path}").acquire()
 
 
 def current_backend() -> Backend:

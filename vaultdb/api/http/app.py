@@ -31,6 +31,7 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server import greenlets, wsgi
 from vaultdb.api.http.server.loop_flask import LoopFlask, current_call, raw_headers
 from vaultdb.api.http.signature import Signature
+from vaultdb.api.model.concurrency import serving
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 
@@ -128,6 +129,8 @@ class ApiFlask(LoopFlask):
             arguments = _validated_arguments(view, route.signature, request.view_args or {})
         rights = rights_of(view, method)
         admit(has_waited=awaits_body)
+        if call is not None and is_on_loop and "caller" in g:
+            call.cleanup.enter_context(serving(g.caller.requester(call.request, rights or (ANY_TOKEN,))))
         if route is not None:
             result = view(**arguments) if self.is_plain(rule.endpoint) else wait_for(view(**arguments))
             status = route.signature.reply.status

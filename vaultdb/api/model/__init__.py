@@ -9,6 +9,7 @@ ranges.py, scans.py, watches.py   ranges of keys, and how to read and watch them
 history.py                        reads of earlier revisions
 admin.py, token_requests.py       administrative requests
 admin_replies.py                  their results
+concurrency.py                    limits on concurrent requests, and their queues
 chunks.py                         results that are streamed
 errors.py, callbacks.py           small helpers
 """

@@ -52,11 +52,7 @@ class ArchiverClaim(NamedTuple):
 
 
 class Administration(Protocol):
-    """The administrative operations of a `Node`."""
-
-    async def members(self, *, is_stale: bool = False) -> Fields:
-        """Return the members as the leader sees them or, with `is_stale`, as this node does."""
-        ...
+    """The administrative operations, as `Node.admin` returns them. They may raise Rejected or Unknown."""
 
     async def change_members(self, changes: list[Fields]) -> Fields:
         """Add, promote, demote or remove members. A change looks like {"change": "remove", "id": 3}."""
@@ -64,10 +60,6 @@ class Administration(Protocol):
 
     async def transfer_leadership(self, member_id: int | None) -> Fields:
         """Make this member the leader. With None, the leader chooses its successor."""
-        ...
-
-    async def versions(self) -> Fields:
-        """Return the format versions that are in use and those that are supported."""
         ...
 
     async def upgrade(self) -> Fields:
@@ -85,8 +77,6 @@ class Administration(Protocol):
     async def purge(self, key: bytes, *, by: str = "") -> admin_replies.Purged:
         """Erase the history of a key. `by` is the name of the client's token."""
         ...
-
-    async def usage(self, spec: UsageSpec) -> Fields: ...
 
     async def disk(self) -> Fields:
         """Return the sizes of this node's files."""

@@ -13,9 +13,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.model.admin import Administration
+from vaultdb.api.model.admin import Administration, UsageSpec
 from vaultdb.api.model.callbacks import resolve
 from vaultdb.api.model.chunks import OpenBackup
+from vaultdb.api.model.concurrency import ConcurrencyLimit
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
@@ -35,7 +36,7 @@ from vaultdb.api.model.results import (
 )
 from vaultdb.api.model.scans import OpenScan, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.watches import ChangesReply, OpenWatch, WatchEncoder, WatchSpec
-from vaultdb.errors import Busy, VaultError
+from vaultdb.errors import VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 from vaultdb.kv.store import stored_bytes
@@ -45,8 +46,6 @@ if TYPE_CHECKING:  # The script process imports this module, and has no use for 
     from vaultdb.api.model.token_requests import TokenAdmin
 
 T = TypeVar("T")
-
-_ATTEMPTS_MAX = 16
 
 PART_KEYS_MAX = limits.BATCH_OPERATIONS_MAX
 """The maximum number of keys in one query to storage, which can do nothing else while it reads them."""
@@ -69,6 +68,10 @@ class KeyAccess(Protocol):
         """The version of the command format that the cluster uses (versions.py). It may lag briefly after an
         upgrade.
         """
+        ...
+
+    def concurrency_limit(self, places: int, description: str) -> ConcurrencyLimit:
+        """Return the node's limit on the requests with this description. The first call creates it."""
         ...
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
@@ -150,7 +153,7 @@ class PageReader(Protocol):
     def close(self) -> None: ...
 
 
-class Node(KeyAccess, Administration, Protocol):
+class Node(KeyAccess, Protocol):
     """All operations of a node. The methods that are not in `KeyAccess` may raise Rejected, or Unknown for a change
     that may have taken effect.
     """
@@ -177,6 +180,18 @@ class Node(KeyAccess, Administration, Protocol):
     async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> OpenWatch:
         """Open a watch whose events are encoded by `encoder`."""
         ...
+
+    async def usage(self, spec: UsageSpec) -> Fields: ...
+
+    async def members(self, *, is_stale: bool = False) -> Fields:
+        """Return the members as the leader sees them or, with `is_stale`, as this node does."""
+        ...
+
+    async def versions(self) -> Fields:
+        """Return the format versions that are in use and those that are supported."""
+        ...
+
+    def admin(self) -> Administration: ...
 
     def token_admin(self) -> TokenAdmin:
         """Return the operations on tokens and roles. Raises Unavailable if this node requires no tokens."""
@@ -286,17 +301,18 @@ def write(
 async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[bytes | None], bytes]) -> int:
     """Read, modify and write an internal key, retrying on conflicts, and return the new revision.
 
-    `update` maps the old value to the new one. Raises Busy if all attempts conflict, and whatever `update` or the node
-    raises.
+    `update` maps the old value to the new one. A node makes one update of a key at a time, so only other nodes cause
+    conflicts. Raises Busy at the request timeout, and whatever `update` or the node raises.
     """
-    for _ in range(_ATTEMPTS_MAX):
+
+    async def attempt() -> int | None:
         found = (await read(node, (key,), LINEARIZABLE)).result()
         # Built by hand, because commands.txn refuses internal keys.
         unchanged = commands.Compare(key, commands.REVISION, commands.EQUAL, found.value_revision)
         result = await write(node, commands.unchecked_txn([unchanged], [(commands.PUT, key, update(found.value))], []))
-        if result.succeeded:
-            return result.revision
-    raise Busy("the change was not made, because other clients kept changing the same data; try again")
+        return result.revision if result.succeeded else None
+
+    return await node.concurrency_limit(1, f"changes of {key.removeprefix(limits.KEYS_END).decode()}").retry(attempt)
 
 
 def write_all(

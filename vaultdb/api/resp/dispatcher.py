@@ -20,6 +20,7 @@ from itertools import islice, repeat
 
 from vaultdb import limits
 from vaultdb.api.load.slow_log import REDIS
+from vaultdb.api.model.concurrency import serving
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
@@ -352,7 +353,8 @@ class CommandDispatcher:
         try:
             if command.writes:
                 await self._broker.wait_for_subscriptions()
-            reply = await command.handler(self._node, self.session, arguments)
+            with serving(self.session.requester(self._node, self._has_hung_up)):
+                reply = await command.handler(self._node, self.session, arguments)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             reply = failure_reply(command, error)
         status, self.session.batch_status = self.session.batch_status, 200

@@ -5,17 +5,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, closing
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.history import HistoryClient
+from vaultdb.api.gateway.scans.cursor_table import ALL_CURSORS_MAX
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.gateway.scans.historical import HistoricalScan
-from vaultdb.api.gateway.scans.views import CURSORS_MAX, ViewRegistry, ViewScan
+from vaultdb.api.gateway.scans.views import ViewRegistry, ViewScan
+from vaultdb.api.model.concurrency import ConcurrencyLimit, LimitOf
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import ReadIndex
@@ -40,19 +41,36 @@ FETCH_KEYS = 1_000
 PAGE_BODY_BYTES = 1 * limits.MIB
 """A page ends once its keys and values reach this size, even if it has fewer keys than requested."""
 STREAMS_MAX = 8
-"""The maximum number of streamed scans and key counts that run at once on one node."""
+"""The maximum number of streamed scans that run at once on one node. Key listings, key counts and pages of earlier
+revisions each have a limit of the same size, so that none of them waits for another kind.
+"""
 PAGES_MAX = 24
 """The maximum number of concurrent requests for a page."""
 COUNT_TIMEOUT_MS = 60_000
 
-assert STREAMS_MAX + PAGES_MAX + CURSORS_MAX <= limits.VIEWS_MAX
+assert 2 * STREAMS_MAX + PAGES_MAX + ALL_CURSORS_MAX <= limits.VIEWS_MAX
+
+
+class _StartedScan(NamedTuple):
+    scan: ViewScan | HistoricalScan
+    rows: list[Row]
+    """The keys and values that have been read."""
+    cursor_place: ExitStack | None
+    """The place for the cursor of a new scan, if it may need one."""
+    resources: ExitStack
+    """Releases the scan's snapshot and its places."""
 
 
 class Scanner:
     """Executes scans, and limits how many run at once. Its methods raise Rejected."""
 
     def __init__(
-        self, views: ViewRegistry, history: HistoryClient, timeout_ms: int, before_read: Callable[[], None]
+        self,
+        views: ViewRegistry,
+        history: HistoryClient,
+        timeout_ms: int,
+        before_read: Callable[[], None],
+        limit_of: LimitOf,
     ) -> None:
         """`timeout_ms` is the timeout for a page, or for one query of a stream. `before_read` is called before
         each page, stream and count, and may raise Rejected.
@@ -62,14 +80,17 @@ class Scanner:
         self._history = history
         self.cursors = CursorCodec()
         self._timeout_ms = timeout_ms
-        self._page_limit = ConcurrencyLimit(PAGES_MAX, "scan requests")
-        self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streamed scans and key counts")
+        self._page_limit = limit_of(PAGES_MAX, "scan requests")
+        self._historical_limit = limit_of(STREAMS_MAX, "scans of earlier revisions")
+        self._stream_limit = limit_of(STREAMS_MAX, "streamed scans")
+        self._listing_limit = limit_of(STREAMS_MAX, "key listings")
+        self._count_limit = limit_of(STREAMS_MAX, "key counts")
         self.stopping = False
 
     @property
     def streams(self) -> int:
-        """The number of running streams and counts."""
-        return self._stream_limit.in_flight
+        """The number of running streams, listings and counts."""
+        return self._stream_limit.in_flight + self._listing_limit.in_flight + self._count_limit.in_flight
 
     @property
     def deadline_ns(self) -> int:
@@ -92,24 +113,22 @@ class Scanner:
         self._before_read()
         limit = spec.limit or PAGE_KEYS_DEFAULT
         deadline_ns = self.deadline_ns
-        converted: list[T] = []
-        size_bytes = 0
-        with self._page_limit:
-            scan = self._begin(spec)
-            try:
-                while True:
-                    rows = await scan.next(min(limit - len(converted), FETCH_KEYS), deadline_ns)
-                    async for part in loop_slices.steps("scan", rows):
-                        converted += convert(part)
-                        size_bytes += sum([len(key) + len(value or b"") for key, value, _ in part])
-                    if not scan.more or len(converted) >= limit or size_bytes >= PAGE_BODY_BYTES:
-                        break
-                    if ms_until(deadline_ns) < self._timeout_ms / 2:
-                        break
-                cursor = self.cursor_of(scan, is_finished=spec.is_final and len(converted) >= limit)
-                return RangePage(_state_of(scan), cursor, converted)
-            finally:
-                scan.close()
+
+        async def fill(scan: ViewScan | HistoricalScan) -> tuple[list[Row], bool]:
+            rows: list[Row] = []
+            size_bytes = 0
+            while True:
+                rows += (found := await scan.next(min(limit - len(rows), FETCH_KEYS), deadline_ns))
+                size_bytes += sum([len(key) + len(value or b"") for key, value, _ in found])
+                is_full = len(rows) >= limit or size_bytes >= PAGE_BODY_BYTES
+                if is_full or not scan.more or ms_until(deadline_ns) < self._timeout_ms / 2:
+                    return rows, not (spec.is_final and len(rows) >= limit)
+
+        scan, rows, place, resources = await self._start(spec, None, fill, deadline_ns)
+        with resources:
+            converted = [item async for part in loop_slices.steps("scan", rows) for item in convert(part)]
+            cursor = self.cursor_of(scan, place, is_finished=spec.is_final and len(rows) >= limit)
+            return RangePage(_state_of(scan), cursor, converted)
 
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> ScanStream:
         """Start a streamed scan. This waits for the first batch of keys, so that an early error is raised here instead
@@ -117,14 +136,15 @@ class Scanner:
         """
         self._before_read()
         limit = spec.limit or STREAM_KEYS_MAX
-        with ExitStack() as resources:
-            resources.enter_context(self._stream_slot())
-            scan = self._begin(spec)
-            resources.callback(scan.close)
-            rows = await scan.next(min(limit, FETCH_KEYS), self.deadline_ns)
-            stream = ScanStream(self, scan, rows, limit, encoder, resources.pop_all(), is_final=spec.is_final)
+        self._check_running()
+
+        async def first_rows(scan: ViewScan | HistoricalScan) -> tuple[list[Row], bool]:
+            return await scan.next(min(limit, FETCH_KEYS), self.deadline_ns), bool(spec.limit) and not spec.is_final
+
+        started = await self._start(spec, self._stream_limit, first_rows, self.deadline_ns)
+        stream = ScanStream(self, started, limit, encoder, is_final=spec.is_final)
         if (expand := spec.expand) is not None:
-            reader_of = partial(self.views.page_reader, scan.cursor.view, self._timeout_ms * NS_PER_MS)
+            reader_of = partial(self.views.page_reader, started.scan.cursor.view, self._timeout_ms * NS_PER_MS)
             stream.steps = lambda rows: expand(rows, reader_of)
         return stream
 
@@ -133,25 +153,31 @@ class Scanner:
         end. Storage keeps no snapshot for further pages. If keys remain, the reply's `more` is true, and its `next` is
         the start of the remaining range, or its end for a reverse scan.
         """
-        with self._page_limit:
+        with await self._page_limit.acquire():
             fields = (*spec.range, spec.limit or PAGE_KEYS_DEFAULT, ipc.KEYS_ONLY | ipc.REVERSE * spec.reverse, 0)
             return (await self.views.first_page(spec.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
         """Yield all keys of a range in batches of (key, value, revision) tuples, read from one consistent snapshot.
         `spec.limit` is the number of keys to fetch at a time.
+
+        A range that fits into one batch does not wait for long listings, but is read like a page.
         """
-        with self._stream_slot():
-            scan = self._begin(spec)
-            try:
-                while scan.more and not self.stopping:
-                    rows = await scan.next(spec.limit or FETCH_KEYS, self.deadline_ns)
-                    async for part in loop_slices.steps("scan", rows):
-                        yield part
-            finally:
-                scan.close()
-            if scan.more:
-                raise Unavailable("this node is stopping")
+        self._check_running()
+        if (place := self._listing_limit.try_acquire()) is None:
+            with await self._page_limit.acquire(), closing(self._begin(spec)) as scan:
+                rows = await scan.next(spec.limit or FETCH_KEYS, self.deadline_ns)
+            if not scan.more:
+                async for part in loop_slices.steps("scan", rows):
+                    yield part
+                return
+            del rows
+        with place or await self._listing_limit.acquire(), closing(self._begin(spec)) as scan:
+            while scan.more:
+                self._check_running()
+                rows = await scan.next(spec.limit or FETCH_KEYS, self.deadline_ns)
+                async for part in loop_slices.steps("scan", rows):
+                    yield part
 
     async def count(self, spec: ScanSpec) -> tuple[ipc.Page, ReadIndex]:
         """Count the keys in a range. The number is in the reply's `keys`. The count occupies one of the STREAMS_MAX
@@ -167,8 +193,8 @@ class Scanner:
                     spec.level, fields, self.deadline_ns, deadline_after_ms(COUNT_TIMEOUT_MS)
                 )
 
-        slot = ExitStack()
-        slot.enter_context(self._stream_slot())
+        self._check_running()
+        slot = await self._count_limit.acquire()
         counting = asyncio.ensure_future(counted())
         counting.add_done_callback(_retrieve_exception)
         return await asyncio.shield(counting)
@@ -177,16 +203,46 @@ class Scanner:
         """Make every streamed scan fail at its next batch of keys, and refuse new streamed scans."""
         self.stopping = True
 
-    def cursor_of(self, scan: ViewScan | HistoricalScan, *, is_finished: bool) -> str | None:
+    def cursor_of(self, scan: ViewScan | HistoricalScan, place: ExitStack | None, *, is_finished: bool) -> str | None:
         """Return a cursor for the rest of a scan, or None if the scan is complete or the client `is_finished` with
         it. The scan's snapshot is kept only if there is a cursor.
         """
         if is_finished or not scan.more:
-            self.views.forget(scan.cursor.view)
+            self.views.cursors.forget(scan.cursor.view)
             return None
         if scan.cursor.view:
-            self.views.keep(scan.cursor.view)
+            self.views.cursors.keep(scan.cursor.view, place)
         return self.cursors.encode(scan.cursor)
+
+    async def _start(
+        self,
+        spec: ScanSpec,
+        limit: ConcurrencyLimit | None,
+        read: Callable[[ViewScan | HistoricalScan], Awaitable[tuple[list[Row], bool]]],
+        deadline_ns: int,
+    ) -> _StartedScan:
+        """Wait for a place in `limit`, or else in that for pages, and call `read`. It returns the first rows, and
+        whether the client wants a cursor for the rest.
+
+        Only reading shows whether a new scan needs a cursor. If there is then no room for one, the scan gives up its
+        place and its snapshot, waits for room, and starts again.
+        """
+        place = None
+        while True:
+            with ExitStack() as resources:
+                if place is not None:
+                    resources.push(place)
+                scan = resources.enter_context(closing(self._begin(spec)))  # This protects a cursor during the wait.
+                pages = self._page_limit if isinstance(scan, ViewScan) else self._historical_limit
+                resources.push(await (limit or pages).acquire(deadline_ns))
+                rows, wants_cursor = await read(scan)
+                needs_place = wants_cursor and scan.more and scan.cursor.view and spec.cursor is None and place is None
+                if needs_place and (place := self.views.cursors.try_reserve()) is not None:
+                    resources.push(place)
+                if place is not None or not needs_place:
+                    return _StartedScan(scan, rows, place, resources.pop_all())
+            del rows
+            place = await self.views.cursors.limit.acquire(deadline_ns)
 
     def _begin(self, spec: ScanSpec) -> ViewScan | HistoricalScan:
         if spec.cursor is not None:
@@ -201,43 +257,26 @@ class Scanner:
             return ViewScan(self.views, begin, spec.level)
         return HistoricalScan(self._history, begin, spec)
 
-    def _stream_slot(self) -> ConcurrencyLimit:
-        """Return the context manager that limits the number of concurrent streamed scans and key counts. Raises
-        Unavailable if the node is stopping.
-        """
+    def _check_running(self) -> None:
         if self.stopping:
             raise Unavailable("this node is stopping")
-        return self._stream_limit
 
 
 class ScanStream:
     """Streams all keys of a range to a client. While one batch of keys is being sent, the next batch is fetched."""
 
     def __init__(
-        self,
-        scans: Scanner,
-        scan: ViewScan | HistoricalScan,
-        rows: list[Row],
-        limit: int,
-        encoder: ScanEncoder,
-        resources: ExitStack,
-        *,
-        is_final: bool,
+        self, scans: Scanner, started: _StartedScan, limit: int, encoder: ScanEncoder, *, is_final: bool
     ) -> None:
-        """`rows` is the first batch of keys and values. Closing the stream closes `resources`, which releases the
-        scan's storage snapshot and its place in the limit on concurrent streams.
-        """
-        self.state = _state_of(scan)
+        self._scan, self._rows, self._cursor_place, self._resources = started
+        self.state = _state_of(self._scan)
         self.steps: Callable[[list[Row]], AsyncIterator[list[Row] | bytes]] = lambda rows: loop_slices.steps(
             "scan", rows
         )
         self._encoder = encoder
         self._scans = scans
-        self._scan = scan
-        self._rows = rows
         self._limit = limit
         self._is_final = is_final
-        self._resources = resources
         self._prefetch: asyncio.Future[list[Row]] | None = None
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -262,7 +301,9 @@ class ScanStream:
         except VaultError as error:
             yield self._encoder.error(error)
             return
-        yield self._encoder.end(count, self._scans.cursor_of(self._scan, is_finished=self._is_final))
+        yield self._encoder.end(
+            count, self._scans.cursor_of(self._scan, self._cursor_place, is_finished=self._is_final)
+        )
 
     def close(self) -> None:
         if self._prefetch is not None:

@@ -7,7 +7,6 @@ expired. A view keeps memtables in memory and old files on disk, so views are li
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Sequence
 
 from vaultdb.api.gateway.counters import ApiCounters
@@ -15,8 +14,10 @@ from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.pages import StoredPages
 from vaultdb.api.gateway.reads import ReadBatcher
+from vaultdb.api.gateway.scans.cursor_table import CursorTable
 from vaultdb.api.gateway.scans.cursors import ScanCursor
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.model.concurrency import LimitOf
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import ReadIndex
 from vaultdb.api.model.scans import Row
@@ -25,23 +26,18 @@ from vaultdb.wire import ipc
 
 ScanFields = tuple[bytes, bytes, int, int, int]
 """The fields of `ipc.Scan` from `start` on."""
-CURSORS_MAX = 32
-"""The maximum number of storage snapshots that are kept between two pages of a scan. Beyond that, the least recently
-used snapshot is released.
-"""
 
 
 class ViewRegistry:
     """Fetches pages of scans from storage, and counts the references to the snapshots ("views") that they read."""
 
-    def __init__(self, storage: IpcChannel, reads: ReadBatcher, counters: ApiCounters) -> None:
+    def __init__(self, storage: IpcChannel, reads: ReadBatcher, counters: ApiCounters, limit_of: LimitOf) -> None:
         self._storage = storage
         self._reads = reads
         self._counters = counters
         self.users: dict[int, int] = {}
         """The number of requests that are reading each snapshot, by the snapshot's number."""
-        self._kept: OrderedDict[int, None] = OrderedDict()
-        """The snapshots that are kept for the next page of a scan, the most recently used last."""
+        self.cursors = CursorTable(limit_of, self.users, self._release_unused)
 
     async def first_page(
         self, level: ConsistencyLevel, fields: ScanFields, index_deadline_ns: int, deadline_ns: int
@@ -72,6 +68,7 @@ class ViewRegistry:
         with in_stage(STORAGE):
             page = await query.future
         if page.view == ipc.NO_VIEW:
+            self.cursors.on_missed()
             raise CursorExpired(
                 "the cursor has expired; start the scan again without it. A node keeps a cursor for at most an hour,"
                 " and drops it after 30 s without use, or to make room for other scans"
@@ -98,8 +95,6 @@ class ViewRegistry:
     def acquire(self, view: int) -> None:
         """Add a reference to the storage snapshot with the number `view`."""
         self.users[view] = self.users.get(view, 0) + 1
-        if view in self._kept:
-            self._kept.move_to_end(view)
 
     def release(self, view: int) -> None:
         """Drop a reference to a storage snapshot. Storage releases the snapshot unless another request or a cursor
@@ -110,22 +105,8 @@ class ViewRegistry:
             del self.users[view]
             self._release_unused(view)
 
-    def keep(self, view: int) -> None:
-        """Keep a storage snapshot for a scan's next page, evicting the least recently used snapshot if there are too
-        many.
-        """
-        self._kept[view] = None
-        self._kept.move_to_end(view)
-        if len(self._kept) > CURSORS_MAX:
-            oldest, _ = self._kept.popitem(last=False)
-            self._release_unused(oldest)
-
-    def forget(self, view: int) -> None:
-        """Stop keeping a snapshot for a next page. It is released once no request reads it."""
-        self._kept.pop(view, None)
-
     def _release_unused(self, view: int) -> None:
-        if view > 0 and view not in self.users and view not in self._kept:
+        if view > 0 and view not in self.users and view not in self.cursors.kept:
             self._storage.notify(ipc.Release(view))
 
 
@@ -169,7 +150,7 @@ class ViewScan:
             raise CursorExpired("the scan's snapshot is no longer available on this node; start the scan again")
         self.more = page.more
         if not page.more:
-            self._views.forget(cursor.view)
+            self._views.cursors.forget(cursor.view)
         else:
             cursor = cursor._replace(end=page.next) if cursor.flags & ipc.REVERSE else cursor._replace(start=page.next)
         self.cursor = cursor

@@ -68,21 +68,21 @@ async def read_log(query: LogQuery) -> Annotated[HttpResponse, Reply(media_type=
     The map has the next `entries`, and the cluster's `index`, `revision`, `time_ms`, `timeline` and `cluster_id`. The
     status is 410 if the node no longer has those entries.
     """
-    return responses.page(_MSGPACK.encode(), pack(await current_node.read_log(query.after)))
+    return responses.page(_MSGPACK.encode(), pack(await current_node.admin().read_log(query.after)))
 
 
 @blueprint.put("/cluster/archiver")
 @requires(ARCHIVE)
 async def claim(query: ClaimQuery) -> admin_replies.Archiver:
     """Acquire or renew the archiver's lease."""
-    return await current_node.claim_archiver(ArchiverClaim(query.owner, query.timeline, query.abandon))
+    return await current_node.admin().claim_archiver(ArchiverClaim(query.owner, query.timeline, query.abandon))
 
 
 @blueprint.delete("/cluster/archiver")
 @requires(ARCHIVE)
 async def release(query: OwnerQuery) -> admin_replies.Released:
     """Release the archiver's lease."""
-    return await current_node.release_archiver(query.owner)
+    return await current_node.admin().release_archiver(query.owner)
 
 
 @blueprint.put("/cluster/archiver/report")
@@ -91,4 +91,4 @@ async def report(
     body: Annotated[Fields, Body(ArchiverReport, limits.ADMIN_BODY_BYTES_MAX, _parse_report)],
 ) -> Annotated[Fields, replies.NoFields]:
     """Report the archive's status to this node."""
-    return await current_node.report_archiver(body)
+    return await current_node.admin().report_archiver(body)

@@ -106,7 +106,7 @@ async def change_members(
     ],
 ) -> Annotated[Fields, Members]:
     """Add, promote, demote or remove members."""
-    return await current_node.change_members(body)
+    return await current_node.admin().change_members(body)
 
 
 def _parse_member_id(text: str) -> int:
@@ -120,7 +120,7 @@ def _parse_member_id(text: str) -> int:
 @audited("change of members")
 async def remove_member(id: Annotated[int, _parse_member_id]) -> Annotated[Fields, Members]:
     """Remove a member."""
-    return await current_node.change_members([{"change": "remove", "id": id}])
+    return await current_node.admin().change_members([{"change": "remove", "id": id}])
 
 
 @json_body.model(example={"id": 2})
@@ -135,7 +135,7 @@ async def transfer_leadership(
     body: Annotated[NewLeader, Body(bytes_max=limits.ADMIN_BODY_BYTES_MAX, is_optional=True)],
 ) -> Annotated[Fields, admin_replies.Leader]:
     """Transfer leadership."""
-    return await current_node.transfer_leadership(body.get("id"))
+    return await current_node.admin().transfer_leadership(body.get("id"))
 
 
 @blueprint.get("/cluster/health")
@@ -160,7 +160,7 @@ async def upgrade(
     body: Annotated[replies.NoFields, Body(is_optional=True)],  # noqa: ARG001
 ) -> Annotated[Fields, admin_replies.Versions]:
     """Activate the newest formats that all members support."""
-    return await current_node.upgrade()
+    return await current_node.admin().upgrade()
 
 
 @blueprint.post("/cluster/backup")

@@ -137,7 +137,7 @@ class PurgeQuery(Query):
 @audited("past of a key purged")
 async def purge(query: PurgeQuery) -> admin_replies.Purged:
     """Erase a key's earlier values."""
-    return await current_node.purge(query.key)
+    return await current_node.admin().purge(query.key)
 
 
 class DiffQuery(PeriodQuery):
@@ -180,7 +180,7 @@ class RuleQuery(PrefixQuery):
 @requires(MEMBERS)
 async def list_retention() -> admin_replies.Rules:
     """List the retention rules."""
-    return await current_node.retention_rules()
+    return await current_node.admin().retention_rules()
 
 
 @blueprint.put("/retention")
@@ -188,7 +188,7 @@ async def list_retention() -> admin_replies.Rules:
 @audited("retention set")
 async def set_retention(query: RuleQuery) -> admin_replies.RuleSet:
     """Set the retention rule for a prefix."""
-    return await current_node.set_retention(PrefixRule(query.prefix, query.age_ms, query.count))
+    return await current_node.admin().set_retention(PrefixRule(query.prefix, query.age_ms, query.count))
 
 
 @blueprint.delete("/retention")
@@ -196,4 +196,4 @@ async def set_retention(query: RuleQuery) -> admin_replies.RuleSet:
 @audited("retention removed")
 async def delete_retention(query: PrefixQuery) -> admin_replies.RuleRemoved:
     """Remove a rule, and discard the history that is no longer retained."""
-    return await current_node.delete_retention(query.prefix)
+    return await current_node.admin().delete_retention(query.prefix)

@@ -39,7 +39,7 @@ async def live() -> replies.Live:
 @requires(PUBLIC)
 async def ready() -> replies.Ready:
     """Return 200 if linearizable reads work."""
-    with current_backend().limit():
+    with await current_backend().place():
         await current_backend().node.ready()
     return {"ready": True}
 
@@ -49,7 +49,7 @@ async def ready() -> replies.Ready:
 async def rejoined() -> replies.Ready:
     """Return 200 if the node is ready, and has reached all working voters since it started."""
     backend = current_backend()
-    with backend.limit():
+    with await backend.place():
         await backend.node.ready()
         if not backend.has_rejoined:
             await check_rejoined(backend.node)
@@ -61,7 +61,7 @@ async def rejoined() -> replies.Ready:
 @requires(METRICS)
 async def status() -> Annotated[Fields, Status]:
     """Return this node's status."""
-    with current_backend().limit():
+    with await current_backend().place():
         return await current_node.status()
 
 
@@ -69,7 +69,7 @@ async def status() -> Annotated[Fields, Status]:
 @requires(METRICS)
 async def prometheus_metrics() -> Annotated[HttpResponse, Reply(media_type="text/plain")]:
     """Return Prometheus metrics."""
-    with current_backend().limit():
+    with await current_backend().place():
         parts = []
         for part in metrics.exposition(await current_node.status()):
             parts.append(part)
@@ -89,7 +89,7 @@ async def load() -> Annotated[Fields, LoadReport]:
 @requires(METRICS, ARCHIVE)
 async def digest() -> Annotated[Fields, admin_replies.Digest]:
     """Return a hash of this node's data."""
-    with current_backend().limit():
+    with await current_backend().place():
         return (await current_node.digest())._asdict()
 
 
@@ -103,7 +103,7 @@ class NewLogLevel(TypedDict):
 @audited("log level changed")
 async def set_log_level(body: NewLogLevel) -> Annotated[Fields, admin_replies.LogLevel]:
     """Change this node's log level until the next restart."""
-    return await current_node.set_log_level(body["level"])
+    return await current_node.admin().set_log_level(body["level"])
 
 
 class UsageQuery(LevelQuery):
@@ -137,7 +137,7 @@ async def usage(query: UsageQuery) -> Annotated[Fields, admin_replies.Usage]:
 @requires(METRICS)
 async def disk() -> Annotated[Fields, admin_replies.Disk]:
     """Report this node's disk usage."""
-    return await current_node.disk()
+    return await current_node.admin().disk()
 
 
 @blueprint.post("/compact")
@@ -145,11 +145,11 @@ async def disk() -> Annotated[Fields, admin_replies.Disk]:
 @audited("compaction started")
 async def compact() -> admin_replies.Compaction:
     """Start a compaction on this node."""
-    return await current_node.compact()
+    return await current_node.admin().compact()
 
 
 @blueprint.get("/compact")
 @requires(MEMBERS)
 async def compaction() -> admin_replies.Compaction:
     """Return the status of the latest compaction."""
-    return await current_node.compaction()
+    return await current_node.admin().compaction()

@@ -17,13 +17,11 @@ from vaultdb.api.model.node import KeyAccess, Node, read, write
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.api.resp.txn.buffer import CommandCall
 from vaultdb.api.resp.txn.jobs import SCRIPT, SCRIPT_READ_ONLY
-from vaultdb.errors import Busy
 from vaultdb.kv import commands
 from vaultdb.wire.codec import pack, unpack
 
 _INDEX_KEY = limits.SCRIPTS_PREFIX + b"s"
 _SOURCE_PREFIX = limits.SCRIPTS_PREFIX + b":"
-_ATTEMPTS_MAX = 16
 _BYTES_PER_READ = 4 * limits.KIB
 """A new script counts towards the limit on reads, because a token that may not write can store one too."""
 _BY_SHA1 = {b"EVALSHA": SCRIPT, b"EVALSHA_RO": SCRIPT_READ_ONLY}
@@ -43,6 +41,7 @@ class ScriptStore:
         """`node` must not be restricted by a token. `check` raises CommandError for a script that does not compile."""
         self._node = node
         self._check = check
+        self._updates = node.concurrency_limit(1, "changes of the stored scripts")
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         """The sources that this process has recently stored or read, by SHA-1."""
 
@@ -85,10 +84,12 @@ class ScriptStore:
             caller.reserve_reads(1 + len(source) // _BYTES_PER_READ)
             await self._check(source)
         name = sha1_of(source)
-        for _ in range(_ATTEMPTS_MAX):
+
+        async def attempt() -> bool | None:
             index, packed = await self._read_index()
+            await caller.recheck_token(())
             if any(name == stored for stored, _ in index):
-                break
+                return True
             index.append((name, len(source)))
             dropped = []
             while len(index) > limits.SCRIPTS_MAX or sum(size for _, size in index) > limits.SCRIPTS_BYTES_MAX:
@@ -98,10 +99,10 @@ class ScriptStore:
                 (commands.PUT, _SOURCE_PREFIX + name, source),
             ]
             changes += [(commands.DELETE, _SOURCE_PREFIX + old) for old in dropped]
-            if await self._update_index(packed, changes):
-                break
-        else:
-            raise Busy("other clients changed the stored scripts at the same time; try again")
+            return await self._update_index(packed, changes) or None
+
+        if await self.which_exist([name]) != [True]:
+            await self._updates.retry(attempt)
         self._add_to_cache(name, source)
         return name
 
@@ -114,12 +115,13 @@ class ScriptStore:
     async def flush(self) -> None:
         """Delete all stored scripts. Raises Rejected or Unknown."""
         self._cache.clear()
-        for _ in range(_ATTEMPTS_MAX):
+
+        async def attempt() -> bool | None:
             index, packed = await self._read_index()
             keys = [_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index)]
-            if not index or await self._update_index(packed, [(commands.DELETE, key) for key in keys]):
-                return
-        raise Busy("other clients changed the stored scripts at the same time; try again")
+            return not index or await self._update_index(packed, [(commands.DELETE, key) for key in keys]) or None
+
+        await self._updates.retry(attempt)
 
     async def _read_index(self) -> tuple[ScriptIndex, bytes | None]:
         found = (await read(self._node, (_INDEX_KEY,), LINEARIZABLE)).result()
