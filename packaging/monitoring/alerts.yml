@@ -83,6 +83,14 @@ groups:
           summary: "The token {{ $labels.part }} expires within 30 days; replace it in the programs that use it"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-and-revoking-tokens
 
+      - alert: VaultDBTableFills
+        expr: max by (job, part, severity) (vaultdb_finding{code="table_fills"})
+        for: 1m
+        labels: {code: table_fills}
+        annotations:
+          summary: "The cluster's table of {{ $labels.part }} is nearly full; `vaultdb status` describes the effect"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
       - alert: VaultDBNoBackup
         expr: max by (job) (vaultdb_finding{code="no_backup"})
         for: 5m

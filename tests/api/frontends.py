@@ -67,7 +67,8 @@ class BlockingService:
         return self.ask_consensus(operation, argument)
 
     def __getattr__(self, name: str) -> Any:
-        return lambda *arguments, **options: asyncio.run(getattr(self._node, name)(*arguments, **options))
+        target = self._node if hasattr(self._node, name) else self._node.admin()
+        return lambda *arguments, **options: asyncio.run(getattr(target, name)(*arguments, **options))
 
 
 def handler_of(node: Any, counters: ApiCounters | None = None, *, fast_path: bool = True) -> HttpHandler:

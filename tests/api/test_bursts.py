@@ -75,6 +75,8 @@ def test_tokens_and_scripts_are_created_together_with_one_write_each() -> None:
     async def scenario(node: ServedNode) -> None:
         await asyncio.gather(*[node.make(f"desk{number}") for number in range(30)])
         assert len((await node.root.list_tokens())["tokens"]) == 30
+        await node.authenticator.refresh()
+        assert node.authenticator.table_sizes == {"tokens": 30, "roles": 0}
         store = ScriptStore(node, accept)
         names = await asyncio.gather(*[store.store(node, b"return %d" % (number % 30)) for number in range(60)])
         assert all(await store.which_exist(names))

@@ -125,6 +125,7 @@ class ApiProcess:
             applied = AppliedTable.of(supervision.shared) if settings.shared_memory_reads else None
             authenticator = Authenticator(local, local.readiness, node.config.security, applied)
             self._counters.load.token_limits = authenticator.token_limits
+        self._authenticator = authenticator
         has_fast_path = not settings.extensions if settings.fast_path is None else settings.fast_path
         self._handler = (FastPathHandler if has_fast_path else HttpHandler)(local, app, self._counters, authenticator)
         self._http = self._handler.connections(settings)
@@ -252,6 +253,7 @@ class ApiProcess:
             "stray_total": counters.stray,
             "watches": len(self._gateway.watches),
             "scans": self._gateway.scans.streams,
+            "tables": {} if self._authenticator is None else self._authenticator.table_sizes,
             "connections": len(self._http.open),
             "redis": self._redis.status(),
             "uptime_s": (monotonic_ns() - self._started_ns) / NS_PER_S,

@@ -14,6 +14,7 @@ _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = 
     *links.RULES,
     machines.tokens,
     machines.backups,
+    clients.tables,
     archive.archive,
 )
 _NODE_RULES: tuple[Callable[[ClusterObservation, NodeObservation], Iterator[Finding]], ...] = (

@@ -50,7 +50,7 @@ class Finding:
     node: str = ""
     """The name of the affected node, or empty if the whole cluster is affected."""
     part: str = ""
-    """The affected process or token, or the node at the other end of the affected link."""
+    """The affected process, token or table, or the node at the other end of the affected link."""
     since_ms: int | None = None
     """When the problem started, by the wall clock of the program that checks the cluster, or None if that is
     unknown.

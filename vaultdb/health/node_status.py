@@ -110,6 +110,8 @@ class NodeStatus:
         self.writes_total, self.reads_total, self.local_reads = api.writes_total, api.reads_total, api.local_reads
         self.unsupported_commands = api.redis.unsupported if api.redis else ()
         self.large_hash = api.redis.large_hash if api.redis else None
+        self.tables = storage.tables | api.tables
+        """The number of rows in each cluster-wide table that can fill up."""
         self.refusals_total = api.unserved_total
         self.errors_total = None if (requests := api.requests_total) is None else requests.failed + requests.unknown
 

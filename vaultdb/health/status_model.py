@@ -316,6 +316,7 @@ class StorageStatus(_Part):
     scrub: Figures = _figures("The progress of the background check of the database.")
     state_hashes: tuple[StateHash, ...] = _field("The most recent hashes of the data.", ())
     retention: Figures = _figures("The changes that retention rules keep, have removed, or are still copying.")
+    tables: dict[str, Count] = _field("The numbers of sessions, leases, idempotency keys and retention rules.", {})
     next_due_ms: Count = _field("The log time at which the next key, lease or session expires.", 0)
     scans: Figures = _figures("The database snapshots that scans hold open, and the memory that they use.")
     history: Figures = _figures("The size of the history, and the oldest revision at which a watch can resume.")
@@ -441,6 +442,7 @@ class ApiStatus(_Part):
     stray_total: Count = _field("The number of replies for which no request was waiting.", 0)
     watches: Count = _field("The number of open watches.", 0)
     scans: Count = _field("The number of streaming scans in progress.", 0)
+    tables: dict[str, Count] = _field("The numbers of tokens and roles, if the node requires tokens.", {})
     connections: Count | Absent = _field("The number of open HTTP connections.")
     redis: RedisStatus | Absent = None
     uptime_s: Number = _field("The time since the process started.", 0)

@@ -35,6 +35,7 @@ import zmq
 from vaultdb import limits
 from vaultdb.config import NodeConfig
 from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
+from vaultdb.kv.encoding import rows
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.disks import file_id
@@ -81,6 +82,12 @@ _BATCH_NS = 4 * QUOTA_NS
 serving requests took even longer, the batch gets as much time, so that reads cannot starve writes.
 """
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
+_TABLES = {
+    "sessions": rows.count(rows.SESSIONS),
+    "leases": rows.count(rows.LEASES),
+    "idempotency_keys": rows.count(rows.IDEMPOTENCY_KEYS),
+}
+"""The key under which the state machine counts the rows of each table that can fill up."""
 _REPORT_INTERVAL_NS = 100 * NS_PER_MS
 """The applied index is reported to consensus after _REPORT_BYTES of entries, or after this time.
 
@@ -568,6 +575,8 @@ class StorageProcess:
             "scrub": self._scrubber.statistics(),
             "state_hashes": self._state_hashes.statistics(),
             "retention": self._retention_worker.statistics(),
+            "tables": dict(zip(_TABLES, map(rows.parse_number, self._engine.rows([*_TABLES.values()])), strict=True))
+            | {"retention_rules": len(self._engine.retention.rules)},
             "next_due_ms": self._machine.next_due_ms,
             **self._reads.statistics(),
             "times": {"write_applied": self._applier.latencies.snapshot()},

@@ -29,6 +29,9 @@ class Node:
     def __init__(self) -> None:
         self.requests: list[object] = []
 
+    def admin(self) -> Node:
+        return self
+
     async def change_members(self, request: object) -> dict[str, Any]:
         self.requests.append(request)
         return {}
@@ -48,13 +51,13 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
     guard = AuthorizedNode(cast(nodes.Node, node), Principal(TOKEN), FixedTokens())
     for more in ([{"change": "add"}] * 2, [{"change": "remove"}], [{"change": "add"}, {"change": "promote"}]):
         with pytest.raises(Forbidden):
-            asyncio.run(guard.change_members(more))
+            asyncio.run(guard.admin().change_members(more))
     with pytest.raises(Forbidden):
-        asyncio.run(guard.upgrade())
-    asyncio.run(guard.change_members(ADD))
+        asyncio.run(guard.admin().upgrade())
+    asyncio.run(guard.admin().change_members(ADD))
     assert (valid.tokens, node.requests) == ([], [ADD])
     with pytest.raises(Unauthorized, match="has already been used"):
-        asyncio.run(guard.change_members(ADD))
+        asyncio.run(guard.admin().change_members(ADD))
     assert node.requests == [ADD]
 
 

@@ -6,13 +6,14 @@ import asyncio
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from bench.harness.cluster import LocalCluster
 from tests.api.conversation import MemoryConnection
+from tests.api.node import LoopNode
 from tests.health.builders import NOW_MS, answer
 from tests.patient import PatientCluster
 from tests.processes import wait_until
@@ -116,7 +117,7 @@ def test_metrics_are_encoded_in_time_slices(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(metrics, "generate_latest", encode := Mock(return_value=b""))
 
     async def scenario() -> None:
-        handler = HttpHandler(Mock(status=AsyncMock(return_value={})), default_app(), ApiCounters(), None)
+        handler = HttpHandler(LoopNode(), default_app(), ApiCounters(), None)
         with MemoryConnection(handler.handle) as connection:
             connection.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert await most_per_iteration(lambda: encode.call_count, 15) <= 6
@@ -155,6 +156,19 @@ def scrape(node: LocalCluster) -> Samples:
 
     wait_until(is_complete, "all processes report their figures")
     return read
+
+
+@pytest.mark.system
+def test_the_rows_of_the_tables_are_counted(node: LocalCluster) -> None:
+    before = scrape(node)
+    for path in ("/session", "/lease", "/lease"):
+        assert node.request(0, "POST", path, b'{"ttl_ms": 3600000}').status in (200, 201)
+    after = scrape(node)
+    for table, added in {"sessions": 1, "leases": 2, "idempotency_keys": 0, "retention_rules": 0}.items():
+        assert (
+            value(after, "vaultdb_table_rows", table=table) == value(before, "vaultdb_table_rows", table=table) + added
+        )
+    assert value(after, "vaultdb_table_rows_limit", table="sessions") == 100_000
 
 
 @pytest.mark.system

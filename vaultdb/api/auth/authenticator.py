@@ -103,6 +103,8 @@ class Authenticator:
         """The principals, by the SHA-256 of their token."""
         self._by_header: dict[bytes, Principal] = {}
         """A cache of principals, by the `authorization` header that they sent."""
+        self.table_sizes: dict[str, int] = {}
+        """The numbers of tokens and roles, once they have been read."""
         self._certificate_key = secrets.token_bytes(32)
         self._throttle = LoginThrottle()
         self._log = audit_logger()
@@ -329,7 +331,9 @@ class Authenticator:
             self._read_at_index, self._revision = found.applied_index, found.revision
             if found.value_revision != self._value_revision:
                 self._value_revision = found.value_revision
-                self._replace_tokens(token_table.decode(found.value).tokens)
+                table = token_table.decode(found.value)
+                self.table_sizes = {"tokens": len(table.tokens), "roles": len(table.roles)}
+                self._replace_tokens(table.tokens)
 
     def _replace_tokens(self, valid: Sequence[AccessToken]) -> None:
         """Rebuild the cached principals from the tokens in `valid`. A token whose rights have not changed keeps its

@@ -17,6 +17,7 @@ from vaultdb.api.model.levels import LEVELS
 from vaultdb.api.model.results import Fields
 from vaultdb.health.evaluation import evaluate_node
 from vaultdb.health.node_status import NodeStatus, parse_status
+from vaultdb.health.rules.clients import TABLES
 from vaultdb.health.status_model import Histogram
 from vaultdb.runtime.histograms import BOUNDS_US
 
@@ -173,6 +174,7 @@ def _metrics(status: NodeStatus) -> Iterator[Metric]:
             yield _metric(field.name, field.description, [({}, value * field.scale)])
     yield from _findings(status)
     yield from _cluster(status)
+    yield from _tables(status)
     yield from _processes(status)
     yield from _requests(status)
     yield from _times(status)
@@ -248,6 +250,12 @@ def _cluster(status: NodeStatus) -> Iterator[Metric]:
         "Log entries that each member has not acknowledged yet. Only the leader reports this.",
         [(labels, last_index - row.match_index) for labels, row in rows if row.match_index is not None],
     )
+
+
+def _tables(status: NodeStatus) -> Iterator[Metric]:
+    if known := [({"table": name}, count, TABLES[name][0]) for name, count in status.tables.items() if name in TABLES]:
+        yield _metric("vaultdb_table_rows", "The rows in each cluster-wide table.", [(one[0], one[1]) for one in known])
+        yield _metric("vaultdb_table_rows_limit", "The limit of each such table.", [(one[0], one[2]) for one in known])
 
 
 def _processes(status: NodeStatus) -> Iterator[Metric]:

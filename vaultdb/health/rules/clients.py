@@ -4,11 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from vaultdb import limits
 from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.observations import ClusterObservation, NodeObservation
 
 UNSUPPORTED_COMMANDS = "unsupported_commands"
 LARGE_HASH = "large_hash"
+TABLE_FILLS = "table_fills"
+TABLES = {
+    "sessions": (limits.SESSIONS_MAX, "new clients cannot write; look for a program that opens many sessions"),
+    "leases": (limits.LEASES_MAX, "no lease or lock can be created; look for a program that abandons leases"),
+    "idempotency_keys": (
+        limits.IDEMPOTENCY_KEYS_MAX,
+        "keys are forgotten early, so a late retry may be executed again",
+    ),
+    "tokens": (limits.TOKENS_MAX, "no token can be created; revoke unused ones"),
+    "roles": (limits.ROLES_MAX, "no role can be created; delete unused ones"),
+    "retention_rules": (limits.RETENTION_RULES_MAX, "no rule can be added; remove unused ones"),
+}
+"""The limit of each cluster-wide table, and what happens when it is reached."""
+_WARNING_SHARE = 0.8
+_CRITICAL_SHARES = {"sessions": 0.95, "leases": 0.95}
 _RECENT_MS = 600_000
 _SHOWN_MAX = 5
 
@@ -49,6 +65,22 @@ def large_hash(_: ClusterObservation, node: NodeObservation) -> Iterator[Finding
             node=node.name,
             has_duration=False,
         )
+
+
+def tables(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Report the tables that are nearly full, according to the node that has applied the most of the log."""
+    for name, (limit, effect) in TABLES.items():
+        known = [(one.applied_index or 0, one.tables[name]) for one in cluster.statuses.values() if name in one.tables]
+        if known and (count := max(known)[1]) >= _WARNING_SHARE * limit:
+            is_critical = name in _CRITICAL_SHARES and count >= _CRITICAL_SHARES[name] * limit
+            yield Finding(
+                code=TABLE_FILLS,
+                severity=Severity.CRITICAL if is_critical else Severity.WARNING,
+                what=f"The cluster has {count:,} of at most {limit:,} {name.replace('_', ' ')}",
+                effect=f"at the limit, {effect}",
+                part=name,
+                witnesses=(cluster.name_of(min(cluster.statuses)),),
+            )
 
 
 RULES = (unsupported_commands, large_hash)
