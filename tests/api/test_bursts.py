@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
@@ -128,6 +129,25 @@ def test_an_http_request_waits_and_is_checked_again(monkeypatch: pytest.MonkeyPa
     asked: list[object] = []
     with_ports(scenario)
     assert not asked
+
+
+@pytest.mark.parametrize(("left_after_ms", "status"), [(0, b"503"), (3_600_000, b"200")])
+def test_the_end_of_a_clients_input_counts_only_after_a_long_wait(monkeypatch, left_after_ms, status) -> None:
+    """A client that times out closes its socket, which looks like that. Its scan would keep a cursor for nobody."""
+    monkeypatch.setattr(concurrency, "LEFT_AFTER_MS", left_after_ms)
+
+    async def scenario(node: ServedNode) -> None:
+        server_end, client_end = socket.socketpair()
+        await asyncio.get_running_loop().connect_accepted_socket(node.http_port, server_end)
+        reader, writer = await asyncio.open_connection(sock=client_end)
+        with full(node, "scan requests") as limit:
+            writer.write(encode_request("GET /keys"))
+            writer.write_eof()
+            await until(lambda: limit.waiting)
+        assert (await reader.read()).split()[1] == status
+        writer.close()
+
+    with_ports(scenario, has_tokens=False)
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -153,5 +154,22 @@ def test_a_burst_on_a_busy_node_does_not_evict_its_own_handshakes(
         await server.shutdown()
         for client in clients:
             client.close()
+
+    asyncio.run(run())
+
+
+def test_no_handshake_is_made_with_a_client_that_has_given_up(
+    listener: socket.socket, certificates: ServerCertificates
+) -> None:
+    async def run() -> None:
+        factory = mock.Mock(side_effect=Echo)
+        with socket.create_connection(listener.getsockname()) as client:
+            client.sendall(b"\x16\x03\x01")
+            client.shutdown(socket.SHUT_WR)
+            server = TlsListener(listener, certificates, factory, lambda: b"")
+            with contextlib.suppress(ConnectionResetError):
+                assert await hung_up(client)
+        assert not factory.called
+        await server.shutdown()
 
     asyncio.run(run())

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import select
 import socket
 from collections import OrderedDict
 from collections.abc import Callable
@@ -34,6 +35,12 @@ _HANDSHAKE_NS = 2 * NS_PER_MS
 """A generous estimate of a handshake's CPU time. The event loop performs it, so a time slice cannot measure it."""
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
+
+
+def _has_left(client: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(client, getattr(select, "POLLRDHUP", 0))
+    return bool(poll.poll(0))
 
 
 class TlsListener:
@@ -143,6 +150,9 @@ class TlsListener:
             raise
         finally:
             self._queued -= 1
+        if _has_left(client):  # Otherwise, clients that time out and reconnect would keep the queue full.
+            client.close()
+            return
         loop_slices.charge(_HANDSHAKE_NS)
         with contextlib.suppress(OSError, ConnectionError):  # the client disconnected, or failed verification
             await self._loop.connect_accepted_socket(

@@ -26,6 +26,7 @@ from vaultdb.api.model.concurrency import Requester
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import WriteResult
+from vaultdb.api.transport.connections import has_hung_up
 from vaultdb.errors import Forbidden
 from vaultdb.kv.commands import Command
 
@@ -115,7 +116,8 @@ class Caller(NamedTuple):
 
     def requester(self, http_request: HttpRequest, required: tuple[str, ...]) -> Requester:
         """Describe the caller to the limits that its request may wait for. `required` is checked after each wait."""
-        found = Requester("", http_request.connection.load, lambda: http_request.is_cancelled)
+        connection = http_request.connection
+        found = Requester("", connection.load, lambda: http_request.is_cancelled or has_hung_up(connection.transport))
         if (principal := self.principal) is None:
             return found
         recheck = partial(principal.node.recheck_rights, partial(_check, required))
