@@ -133,7 +133,7 @@ async def test_a_cursor_is_not_evicted_while_its_next_page_waits(node: RangeNode
         continuation = asyncio.create_task(following(node, pages[0]["cursor"]))
         await settle()
         age_cursors(node, 2_000)
-    assert (await continuation)["more"]
+    assert (await following(node, (await continuation)["cursor"]))["more"]
     assert (await waiting)["more"]
 
 

@@ -859,8 +859,9 @@ async def test_a_slow_or_very_old_watch_holds_up_no_other(node: RangeNode) -> No
     ]
     recent_stream = await node.gateway.watches.open(WatchSpec(Range.of_key(b"k1"), 2_500), sse)
     node.storage.held = True
-    old = [*map(Watcher, streams)]
-    await settle()
+    with patch.object(watch_stream, "PAGE_S", 3_600):
+        old = [*map(Watcher, streams)]
+        await settle()
     recent = Watcher(recent_stream)
     await recent.until(reached(recent, last))
     assert recent.revisions == [*range(2_502, last + 1, 2)]
