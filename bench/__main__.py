@@ -58,6 +58,7 @@ GROUPS = {
         "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
+        "crowd": Benchmark("perf.crowd.main", "a thousand clients that start together", _OTHER_STORES[:1]),
         "feed": Benchmark("perf.feed", "a feed of quotes through a leader kill and the loss of the quorum"),
         "neighbours": Benchmark(
             "perf.neighbours.main", "the latency of small requests beside large ones", _OTHER_STORES

@@ -1,12 +1,13 @@
 """Sends three times as many requests as five nodes can handle, for a minute, while one follower is stopped.
 
-    python -m bench overload [--seconds 60] [--store etcd] [--cases "http writes" "http mixed" "redis writes"]
+    python -m bench overload [--seconds 60] [--store etcd] [--cases "http writes" "redis counts" ...]
 
 The offered load rises in steps until throughput stops growing: that is the peak. Then all processes of one follower are
 stopped (SIGSTOP), and the other four nodes are offered three times the peak. When the follower runs again, half the
 peak is offered. Requests start on schedule, whatever happens to the others (bench/load/paced.py), on 2,500 connections
 to each node. A request that finds no free connection waits for one. Its latency includes the wait, and it may never
-start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
+start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads. `counts` is
+DBSIZE, which fills the queue of a concurrency limit.
 
 Before the overload, VaultDB gets the peak load until its caches have filled, so that this is not mistaken for a leak.
 
@@ -112,9 +113,12 @@ PROTOCOLS = {
         frozenset(("429", "503")),
     ),
 }
-CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("http writes", "http mixed")}
-_DEFAULT_CASES = CASES | {"etcd": ("http writes",)}
-"""The scorecard shows only one case of etcd."""
+CASES = {
+    "vaultdb": ("http writes", "http mixed", "redis writes", "redis counts"),
+    "etcd": ("http writes", "http mixed"),
+}
+_DEFAULT_CASES = {"vaultdb": CASES["vaultdb"][:3], "etcd": ("http writes",)}
+"""The cases of the scorecard."""
 
 
 class MemorySampler:
@@ -281,6 +285,8 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
     rng = random.Random(seed)
     make = [protocol.put] if mix == "writes" else [protocol.put, protocol.get]
     requests = [make[n % len(make)](f"key-{rng.randrange(KEYS):06d}") for n in range(_REQUESTS)]
+    if mix == "counts":
+        requests = [redis_command("DBSIZE")]
     leader = _leader(cluster)
     stopped = (leader[0] + 1) % NODES
     ports = [
@@ -290,7 +296,7 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
     ]
     with high_priority(), PacedClients(ports, _CONNECTIONS, protocol.classify) as clients:
         peak = find_peak(clients, requests)
-        if isinstance(cluster, LocalCluster):
+        if isinstance(cluster, LocalCluster) and mix != "counts":
             fill_caches(cluster, clients, requests, peak)
         before = clients.offer(requests, peak / 2, _BEFORE_S)
         print(f"  half the peak     {describe(before)}", flush=True)
@@ -334,7 +340,7 @@ def run(store: str, case: str, seconds: float, seed: int) -> CampaignResult:
 def main() -> int:
     parser = results.parser(__doc__)
     parser.add_argument("--store", choices=CASES, default="vaultdb")
-    parser.add_argument("--cases", nargs="+", help="default: all for VaultDB, and the first for etcd")
+    parser.add_argument("--cases", nargs="+", help="default: the first three for VaultDB, and the first for etcd")
     parser.add_argument("--seconds", type=float, default=60.0, help="of the overload")
     arguments = results.parse(parser)
     cases = arguments.cases or _DEFAULT_CASES[arguments.store]

@@ -10,10 +10,11 @@ from bench.faults import overload
 from bench.faults.overload import MemorySampler
 from bench.harness.cluster import LocalCluster
 from bench.load import paced
-from bench.load.dialects import http_request
+from bench.load.dialects import http_request, redis_command
 from bench.load.paced import DONE, NO_ANSWER, LoadStats, PacedClients
 from tests.processes import wait_until
 from vaultdb import limits
+from vaultdb.api.model.concurrency import WAITING_MAX
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -52,6 +53,18 @@ def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
     found = offered(three, [(leader + 1) % NODES], "x" * 100, 20_000, 1_000).counts()
     assert found.pop(DONE) > 0
     assert found.keys() <= REFUSALS
+
+
+def test_counts_beyond_a_full_queue_are_refused(three: LocalCluster) -> None:
+    """More clients than the queue holds keep sending DBSIZE to one node."""
+    with (
+        PacedClients([three.ports(0)["native"]], 2 * WAITING_MAX, paced.classify_redis) as clients,
+        MemorySampler(three) as memory,
+    ):
+        found = clients.offer([redis_command("DBSIZE")], 50_000, SECONDS).counts()
+    assert memory.peak_mb[0] < MEMORY_MB_MAX, memory.peak_mb
+    assert found.pop(DONE) > 0
+    assert found.keys() <= overload.PROTOCOLS["redis"].refusals
 
 
 def test_memory_stays_bounded_with_large_values_for_a_silent_follower(three: LocalCluster) -> None:
