@@ -27,6 +27,7 @@ ROUND_KEY = SMALL_REFERENCE + "round"
 PATIENCE_S = 120.0
 """How long the clients may take to receive the last changes."""
 _IDLE_LAG_MS = 3
+_IDLE_CHECKS_MAX = 5
 _END = b"end of the first commands"
 
 
@@ -123,10 +124,10 @@ async def run_client(
 
 
 async def _until_idle() -> None:
-    """Wait until this process has CPU time to spare. Real clients do not share an event loop, in which they would time
-    out while waiting for each other's TLS handshakes. This never waits for a node.
+    """Wait briefly until this process has CPU time to spare. Real clients do not share an event loop, in which they
+    would time out while waiting for each other's TLS handshakes. This never waits for a node.
     """
-    while True:
+    for _ in range(_IDLE_CHECKS_MAX):
         began_ns = monotonic_ns()
         await asyncio.sleep(0.001)
         if monotonic_ns() - began_ns < _IDLE_LAG_MS * NS_PER_MS:
