@@ -84,9 +84,17 @@ groups:
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-and-revoking-tokens
 
       - alert: VaultDBTableFills
-        expr: max by (job, part, severity) (vaultdb_finding{code="table_fills"})
+        expr: max by (job, part) (vaultdb_finding{code="table_fills", severity="warning"})
         for: 1m
-        labels: {code: table_fills}
+        labels: {severity: warning, code: table_fills}
+        annotations:
+          summary: "The cluster's table of {{ $labels.part }} is filling up; `vaultdb status` describes the effect"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
+      - alert: VaultDBTableFull
+        expr: max by (job, part) (vaultdb_finding{code="table_fills", severity="critical"})
+        for: 1m
+        labels: {severity: critical, code: table_fills}
         annotations:
           summary: "The cluster's table of {{ $labels.part }} is nearly full; `vaultdb status` describes the effect"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings

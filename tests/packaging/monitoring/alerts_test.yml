@@ -47,6 +47,7 @@ tests:
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="slow_disk", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_redis_unsupported_total{job="vaultdb", instance="b"}', values: "0+1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="table_fills", severity="critical", part="sessions"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="table_fills", severity="warning", part="tokens"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="large_hash", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="slow_writes", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="bad_link", severity="warning", member="b", part="a"}', values: "1x120"}
@@ -77,7 +78,8 @@ tests:
           - {value: 1, labels: '{alertname="VaultDBDiskFills", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBSlowDisk", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBUnsupportedCommands", severity="warning"}'}
-          - {value: 1, labels: '{alertname="VaultDBTableFills", severity="critical"}'}
+          - {value: 1, labels: '{alertname="VaultDBTableFills", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBTableFull", severity="critical"}'}
           - {value: 1, labels: '{alertname="VaultDBLargeHash", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBSlowWrites", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBBadLink", severity="warning"}'}
