@@ -15,12 +15,13 @@ from tests.simulation.world import NodeClock, World
 from vaultdb.api.gateway import gateway, reads, writes
 from vaultdb.api.gateway.ipc import batcher, channel
 from vaultdb.api.gateway.scans import scanner
+from vaultdb.api.model import concurrency
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 
 def use_clock(patches: pytest.MonkeyPatch, clock: NodeClock) -> None:
     """Make all gateways read the time from `clock`."""
-    for module in (gateway, reads, writes, batcher, channel):
+    for module in (gateway, reads, writes, batcher, channel, concurrency):
         patches.setattr(module, "monotonic_ns", clock.now_ns)
     patches.setattr(reads, "boot_ns", clock.now_ns)
     patches.setattr(scanner, "deadline_after_ms", lambda timeout_ms: clock.now_ns() + timeout_ms * NS_PER_MS)
@@ -41,8 +42,10 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             self._is_scheduled = True
             self._world.after(0, self._run_ready)
 
-    def call_later(self, delay: float, callback: Callable[..., Any], *arguments: Any) -> None:
-        self._world.after(int(delay * NS_PER_S), self.call_soon, callback, *arguments)
+    def call_later(self, delay: float, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
+        handle = asyncio.Handle(callback, arguments, self)
+        self._world.after(int(delay * NS_PER_S), self.call_soon, lambda: handle.cancelled() or callback(*arguments))
+        return handle
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
