@@ -27,7 +27,8 @@ ROUND_KEY = SMALL_REFERENCE + "round"
 PATIENCE_S = 120.0
 """How long the clients may take to receive the last changes."""
 _IDLE_LAG_MS = 3
-_IDLE_CHECKS_MAX = 5
+_START_INTERVAL_MS_MAX = 100
+"""On average, a process starts a client at least this often, however busy it is."""
 _END = b"end of the first commands"
 
 
@@ -123,12 +124,11 @@ async def run_client(
     return [f"client {number}: {fault}" for fault in faults]
 
 
-async def _until_idle() -> None:
+async def _until_idle(deadline_ns: int) -> None:
     """Wait briefly until this process has CPU time to spare. Real clients do not share an event loop, in which they
     would time out while waiting for each other's TLS handshakes. This never waits for a node.
     """
-    for _ in range(_IDLE_CHECKS_MAX):
-        began_ns = monotonic_ns()
+    while (began_ns := monotonic_ns()) < deadline_ns:
         await asyncio.sleep(0.001)
         if monotonic_ns() - began_ns < _IDLE_LAG_MS * NS_PER_MS:
             return
@@ -144,10 +144,10 @@ def run_process(endpoints: Endpoints, numbers: range, pipe: Connection) -> None:
         pipe.send(None)
         pipe.recv()
         rounds = asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-        clients = []
+        clients, began_ns = [], monotonic_ns()
         for number in numbers:
             clients.append(asyncio.ensure_future(run_client(endpoints, number, context, events[number], rounds)))
-            await _until_idle()
+            await _until_idle(began_ns + len(clients) * _START_INTERVAL_MS_MAX * NS_PER_MS)
         for started in events.values():
             await started.wait()
         pipe.send(None)

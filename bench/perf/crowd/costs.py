@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -50,6 +51,7 @@ def measure(cluster: LocalCluster, endpoints: Endpoints, count: int, idle_s: flo
         return (processor_seconds(processes) - before_s) / idle_s
 
     async def run() -> list[tuple[str, ...]]:
+        kinds: dict[str, Callable[[int], Awaitable[None]]]
         kinds = {"connection": partial(get, "/key/"), "watch": partial(get, "/watch?key="), "1.2 MB mirror": mirror}
         rows: list[tuple[str, ...]] = []
         async with stack:

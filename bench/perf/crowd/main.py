@@ -193,8 +193,11 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     sizes, faults = sorted(arguments.clients), []
     if "crowds" in arguments.parts:
-        outcomes = [run_crowd(size, arguments.rounds) for size in sizes]
-        print(tables.table(COLUMNS, [outcome.cells() for outcome in outcomes]), flush=True)
+        print(tables.table(COLUMNS), flush=True)
+        outcomes = []
+        for size in sizes:
+            outcomes.append(run_crowd(size, arguments.rounds))
+            print(tables.row(outcomes[-1].cells()), flush=True)
         faults += [fault for outcome in outcomes for fault in outcome.faults]
         faults += [fault for pair in pairwise(outcomes) for fault in excessive_growth(*pair)]
     if "resume" in arguments.parts:
