@@ -83,6 +83,22 @@ groups:
           summary: "The token {{ $labels.part }} expires within 30 days; replace it in the programs that use it"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-and-revoking-tokens
 
+      - alert: VaultDBTableFills
+        expr: max by (job, part) (vaultdb_finding{code="table_fills", severity="warning"})
+        for: 1m
+        labels: {severity: warning, code: table_fills}
+        annotations:
+          summary: "The cluster's table of {{ $labels.part }} is filling up; `vaultdb status` describes the effect"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
+      - alert: VaultDBTableFull
+        expr: max by (job, part) (vaultdb_finding{code="table_fills", severity="critical"})
+        for: 1m
+        labels: {severity: critical, code: table_fills}
+        annotations:
+          summary: "The cluster's table of {{ $labels.part }} is nearly full; `vaultdb status` describes the effect"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
+
       - alert: VaultDBNoBackup
         expr: max by (job) (vaultdb_finding{code="no_backup"})
         for: 5m
