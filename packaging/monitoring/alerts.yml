@@ -28,6 +28,14 @@ groups:
           summary: "Just enough voters of {{ $labels.job }} are up; if one more is lost, writes are refused"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#processes
 
+      - alert: VaultDBNeverJoined
+        expr: vaultdb_finding{code="never_joined"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The voter {{ $labels.member }} has never joined the cluster; start it"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/members.md#who-founds-a-cluster
+
       - alert: VaultDBNoSpare
         expr: vaultdb_finding{code="no_spare"}
         for: 2m

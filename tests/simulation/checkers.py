@@ -122,6 +122,10 @@ class CommitSafety:
         """The highest commit index that any node has reached."""
         return len(self._committed)
 
+    def begin_after(self, index: int, term: int) -> None:
+        """Count the entries up to `index` as committed, because the cluster is restored from a backup."""
+        self._committed = [(term, term)] * index
+
     def term_at(self, index: int) -> int:
         return self._committed[index - 1][0]
 

@@ -175,8 +175,7 @@ class Cluster:
 
     def _run(self) -> None:
         self.world.note(f"plan {self.plan}")
-        for node in range(self.plan.nodes):
-            self.members[node].start()
+        self._start_nodes()
         for client in self.clients:
             client.begin()
         if self.plan.queued_bursts:
@@ -185,8 +184,15 @@ class Cluster:
         self.administrator.begin()
         self.world.run_until(self.plan.safety_ms * NS_PER_MS)
         self._heal()
-        Liveness(self).check()
+        self._check_liveness()
         self._check_history()
+
+    def _start_nodes(self) -> None:
+        for node in range(self.plan.nodes):
+            self.members[node].start()
+
+    def _check_liveness(self) -> None:
+        Liveness(self).check()
 
     def restart(self, member: Member) -> None:
         if not member.is_up:

@@ -67,7 +67,10 @@ class Liveness:
         if raft.membership.is_joint or not raft.is_membership_committed or raft.transferring != NOBODY:
             return []
         members = [all_members[node] for node in raft.membership.nodes]
-        is_followed = all((member.raft.leader, member.raft.term) == (leader.id, raft.term) for member in members)
+        is_followed = all(
+            member.incarnation and (member.raft.leader, member.raft.term) == (leader.id, raft.term)
+            for member in members
+        )
         return members if is_followed else []
 
     def _is_settled_for(self, member: Member, operation: Operation) -> bool:

@@ -95,7 +95,8 @@ class Nemesis:
         self.begin()
 
     def _random_member(self) -> Member:
-        return self._world.rng.choice([member for member in self._target.members.values() if member.incarnation])
+        members = [*self._target.members.values()]
+        return self._world.rng.choice([member for member in members if member.incarnation] or members)
 
     def leader(self, otherwise: Member) -> Member:
         leaders = [member for member in self._target.members.values() if member.is_leader]

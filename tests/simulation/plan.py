@@ -19,6 +19,8 @@ STANDBY_SEEDS = 3_000_000
 """From this seed on, the models are used again, and the cluster has sites, spares and leader priorities."""
 LINK_SEEDS = 4_000_000
 """From this seed on, addresses are also exchanged, names resolve late, and single links break."""
+DISK_LOSS_SEEDS = 4_500_000
+"""From this seed on, the cluster is founded, restored or recovered, and loses one disk at any moment."""
 TRANSACTION_SEEDS = 5_000_000
 """Seeds from this one on run Redis clients against three nodes (transactions/), and use no plan."""
 

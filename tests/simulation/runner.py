@@ -18,8 +18,9 @@ from bench.harness.results import CampaignResult
 from tests.simulation import rendering
 from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
+from tests.simulation.disk_loss import DiskLossCluster
 from tests.simulation.links import LinkCluster
-from tests.simulation.plan import LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS, TRANSACTION_SEEDS
+from tests.simulation.plan import DISK_LOSS_SEEDS, LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS, TRANSACTION_SEEDS
 from tests.simulation.read_path.cluster import ReadPathCluster
 from tests.simulation.standby import StandbyCluster
 from tests.simulation.transactions.cluster import TransactionCluster
@@ -74,6 +75,8 @@ def run_seed(seed: int, **options: Any) -> Cluster:
 def _cluster_of(seed: int, **options: Any) -> Cluster:
     if seed >= TRANSACTION_SEEDS:
         return TransactionCluster(seed, **options)
+    if seed >= DISK_LOSS_SEEDS:
+        return DiskLossCluster(seed, **options)
     if seed >= STANDBY_SEEDS:
         return (LinkCluster if seed >= LINK_SEEDS else StandbyCluster)(seed, **options)
     return (ReadPathCluster if seed >= READ_PATH_SEEDS else Cluster)(seed, **options)

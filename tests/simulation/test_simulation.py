@@ -18,6 +18,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
 from tests.simulation.plan import (
+    DISK_LOSS_SEEDS,
     LEASE_LENGTH_SEEDS,
     LINK_SEEDS,
     QUEUED_SEEDS,
@@ -292,3 +293,14 @@ def test_waiting_requests_keep_their_promises(first: int, seeds: int) -> None:
 def test_a_seed_of_waiting_requests_can_be_replayed() -> None:
     first, second = (run_seed(TRANSACTION_SEEDS + 1, keep_all=True).world.trace for _ in range(2))
     assert first == second
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(0, 40, marks=pytest.mark.ci), (40, 400)])
+def test_one_lost_disk_loses_nothing_however_the_cluster_began(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(DISK_LOSS_SEEDS + seed).figures())
+    assert figures["fault_wipe"] > 0.9 * seeds
+    assert figures["commands"] > 20 * seeds
+    assert figures["changes_done"] > seeds

@@ -117,15 +117,16 @@ class Operator:
     # The steps of a round.
 
     def fail_over(self) -> None:
-        """Kill or stop a node, start a new one if the majority needs it, and write."""
+        """Kill or stop a node, and write. If the majority will need a new node, that must join first."""
         self.outdated = node = self.random.choice(self.used)
+        if len(self.used) == 3:
+            self.used.append(new := self.random.choice([one for one in NODES if one not in self.used]))
+            self.start(new, self.places[new])
+            self.wait_for_all()
         if self.layout == "launcher" or self.random.random() < 0.5:
             self.run("kill", f"node{node}", place=self.places[node])
         else:
             self.run("stop", place=self.places[node])
-        if len(self.used) == 3:
-            self.used.append(new := self.random.choice([one for one in NODES if one not in self.used]))
-            self.start(new, self.places[new])
         self.write(self.survivor())
 
     def survivor(self) -> int:
@@ -152,8 +153,7 @@ class Operator:
         moved = self.survivor()
         directory = self.places[moved] / f"node{moved}"
         aside = directory.rename(self.cluster.directory / "moved")
-        # Without any data nearby, an outdated node and two empty ones look like a healthy majority (see members.md).
-        unused = [node for node in NODES if node not in self.used and self.layout != "unrelated"]
+        unused = [node for node in NODES if node not in self.used]
         for node in (self.outdated, moved, *unused):
             self.start(node, self.places[node])
         self.observe()

@@ -56,6 +56,8 @@ class Availability:
         raft = self._raft
         if self._admission.notice is not None:
             return f"this node is excluded from the cluster: {self._admission.notice}"
+        if awaited := self.awaited_founders:
+            return self._describe_wait(awaited)
         for voters in raft.membership.voter_sets:
             present, needed = len(self._reachable.intersection(voters)), majority(len(voters))
             if voters and present < needed:
@@ -70,6 +72,8 @@ class Availability:
                 f"node {raft.id} has no data, and no leader is replicating to it; if `vaultdb members` does not list"
                 " it, stop it, empty its data directory and start it again"
             )
+        if raft.leader == NOBODY and self._admission.is_founding and raft.last_index:
+            return "no leader is known; a majority of the voters must have the data with which the cluster began"
         if raft.leader == NOBODY:
             return "no leader is known; an election is in progress"
         if self._disk_speed.is_stalled:
@@ -77,6 +81,24 @@ class Availability:
         if raft.transferring != NOBODY:
             return f"leadership is being handed over to node {raft.transferring}"
         return f"the leader, node {raft.leader}, did not confirm the request in time; try again"
+
+    @property
+    def awaited_founders(self) -> list[NodeId]:
+        """The voters without which the cluster cannot serve, because it is new or the others have never joined it."""
+        raft, admission = self._raft, self._admission
+        if raft.leader != NOBODY:
+            return admission.lagging_founders(raft.progress)
+        counted = {node for node in raft.membership.voters if admission.counts(node)}
+        present = counted & self._reachable - admission.lost
+        if len(counted) == len(raft.membership.voters) or len(present) >= majority(len(raft.membership.voters)):
+            return []
+        return sorted(counted - present)
+
+    def _describe_wait(self, awaited: list[NodeId]) -> str:
+        lost = self._admission.lost
+        if startable := [f"node {node}" for node in awaited if node not in lost]:
+            return f"no quorum: the cluster is waiting for the nodes that founded it; start {' and '.join(startable)}"
+        return f"node {awaited[0]} founded the cluster and has lost its data, so writes may be lost; {RECOVERY_HINT}"
 
     @property
     def _reachable(self) -> set[NodeId]:

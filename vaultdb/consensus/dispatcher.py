@@ -65,12 +65,12 @@ class Dispatcher:
             Offer: lambda sender, item, _: self._on_offer(sender, item),
             Fetch: lambda sender, item, _: disk.snapshots.serve(sender, item),
             PublicKeys: lambda sender, item, _: members.keys.on_public_keys(
-                sender.src, item, is_member=admission.trust_of(sender) is MEMBER
+                sender.src, item, is_member=admission.is_member(sender)
             ),
             Hello: lambda sender, item, _: members.addresses.on_hello(
                 sender.src,
                 PeerAddress(item.host, item.port),
-                is_member=admission.trust_of(sender) is MEMBER,
+                is_member=admission.is_member(sender),
             ),
         }
 

@@ -76,6 +76,7 @@ class Housekeeping:
         is_in_progress = (
             len(requests.administration) > 0
             or not members.tracker.is_committed
+            or (leads_quorum and members.admission.is_founding)
             or parts.raft.commit_index < self._term_start
             or disk.retention.is_cutting
             or (leads_quorum and disk.space.is_full)
@@ -87,6 +88,7 @@ class Housekeeping:
         leads = leads_quorum and raft.term == requests.proposer.leader_term and raft.commit_index >= self._term_start
         if leads:
             self._members.reconciler.update(now_ns, roster)
+            leads = not self._members.admission.is_founding
         if len(requests.administration):
             requests.proposer.append_collection()  # A request may transfer the leadership, or remove this node.
             availability = parts.availability

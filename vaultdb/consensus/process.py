@@ -85,13 +85,11 @@ def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | N
     log = opened()
     if node.joins or not log.is_blank:
         return log
-    membership = bootstrap.first_membership(node, log.log_id, supervision)
-    if membership == NOBODY_YET:
-        return log
-    if membership is not None:
-        begin_log(log, membership)
+    beginning = bootstrap.first_membership(node, log.log_id, supervision)
+    if beginning is not None:
+        begin_log(log, *beginning)
     log.close()
-    return None if membership is None else opened()
+    return None if beginning is None else opened()
 
 
 class ConsensusProcess:

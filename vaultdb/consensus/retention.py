@@ -80,9 +80,9 @@ class LogRetention:
         """Return the encoded table of how far each member's log is durable, for the caller to store with the next entry
         or vote.
 
-        Return b"" if the table is unchanged, or was already returned within the current second.
+        Return b"" if the table is unchanged, or was returned within the current second and is not urgent.
         """
-        if not self._notes_are_due:
+        if not (self._notes_are_due or self._durable_positions.is_urgent):
             return b""
         self._notes_are_due = False
         return self._durable_positions.notes()

@@ -44,6 +44,8 @@ def consensus_status(parts: Components) -> dict[str, Any]:
         "admitted": not members.admission.is_silenced,
         "notice": members.admission.notice,
         "lost_data": members.admission.has_lost_data,
+        "awaited_founders": (awaited := parts.availability.awaited_founders),
+        "lost_founders": sorted(members.admission.lost.intersection(awaited)),
         "foreign": members.admission.foreign(parts.time.now_ns),
         "address_faults": members.reachability.faults,
         "peers": _peers_of(

@@ -81,6 +81,7 @@ class NodeStatus:
         self.consensus_serves = bool(consensus.model_fields_set)
         self.admitted, self.notice, self.has_lost_data = consensus.admitted, consensus.notice, consensus.lost_data
         self.awaits_cluster = bool(consensus.awaited_cluster_id)
+        self.awaited_founders, self.lost_founders = consensus.awaited_founders, consensus.lost_founders
         self.peers, self.foreign, self.address_faults = consensus.peers, consensus.foreign, consensus.address_faults
         self.disk_free_bytes, self.disk_full, self.sync = consensus.disk_free_bytes, consensus.disk_full, consensus.sync
         self.last_index, self.stable_index = consensus.last_index, consensus.stable_index

@@ -246,7 +246,7 @@ class ConsensusStatus(_Part):
         "flushed_index", "last_term", "log_base_index", "log_segments", "log_bytes", "uncommitted_bytes", "has_lease",
         "transferring", "read_lease", "disk_free_bytes", "disk_full", "sync", "lost_data", "awaited_cluster_id",
         "foreign", "address_faults", "membership", "transfers", "snapshot_failure", "log_scrub", "archive", "times",
-        "loop", "counters", "log_time_ms", "elected_after_ms",
+        "loop", "counters", "log_time_ms", "elected_after_ms", "awaited_founders", "lost_founders",
     )  # fmt: skip
 
     role: str = _field("The node's Raft role.", "")
@@ -273,6 +273,8 @@ class ConsensusStatus(_Part):
     notice: str | None = _field("Why this node is excluded from the cluster, or null if it is not.")
     lost_data: StrictBool = _field("Whether this node is excluded because its data was wiped or is outdated.", False)
     awaited_cluster_id: str | None = _field("The cluster to which this empty node is waiting to be added.")
+    awaited_founders: tuple[Count, ...] = _field("The voters for which a new or incomplete cluster is waiting.", ())
+    lost_founders: tuple[Count, ...] = _field("Those of `awaited_founders` that have lost their data.", ())
     foreign: tuple[ForeignNode, ...] = _field("The nodes of other clusters that have contacted this one.", ())
     address_faults: tuple[str, ...] = _field("An error message for each address that is known to be wrong.", ())
     peers: tuple[PeerLink, ...] = _field("The connections to the other members.", ())

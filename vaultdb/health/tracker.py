@@ -21,6 +21,7 @@ _REPORT_DELAY_MS = {
     members.UNREACHED: 5_000,
     members.NOT_SERVING: 5_000,
     members.BEHIND: 5_000,
+    members.NEVER_JOINED: 5_000,
     standby.NO_SPARE: 60_000,
     standby.SPARE_DOWN: 60_000,
     standby.WEAK_VOTERS: 60_000,
@@ -58,6 +59,7 @@ _NEED_LEADER = {
     links.LINKS_AT_RISK,
     members.NOT_SERVING,
     members.BEHIND,
+    members.NEVER_JOINED,
     machines.SLOW_WRITES,
     *_STANDBY,
 }

@@ -107,6 +107,10 @@ class RaftNode:
         if self._protocol.replication is not None:
             self._protocol.replication.unreachable(peer)
 
+    def allow_campaigns(self, is_allowed: bool) -> None:
+        """Set whether this node may campaign, and so count its own vote. It answers vote requests in either case."""
+        self._protocol.may_campaign = is_allowed
+
     def rank_successors(self, ranks: Mapping[NodeId, int]) -> None:
         """Make a leader that chooses its own successor prefer the lowest rank. The default rank is 0."""
         if self._protocol.replication is not None:
@@ -398,6 +402,10 @@ class RaftNode:
     @property
     def last_index(self) -> int:
         return self._log.last_index
+
+    @property
+    def last_term(self) -> int:
+        return self._log.last_term
 
     @property
     def stable_index(self) -> int:

@@ -77,6 +77,7 @@ class Protocol:
         self.leader: NodeId = NOBODY
         may_have_promised = (config.bound_at_start or config.lease_us > 0) and log.stable_index > 0
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
+        self.may_campaign = True
         self.ticks = 0
         self.now_us = 0
         """The current time, which only leases use.
@@ -147,7 +148,7 @@ class Protocol:
         vote, because the others may need its log (thesis §4.2.2).
         """
         committed = self.log.membership_at(self.log.commit_index)
-        if self.membership.is_voter(self.id) or committed.is_voter(self.id):
+        if self.may_campaign and (self.membership.is_voter(self.id) or committed.is_voter(self.id)):
             self._campaign(pre=self.config.pre_vote)
         else:
             self._become(Role.FOLLOWER, NOBODY)
@@ -621,7 +622,7 @@ class Protocol:
         """Campaign immediately, because the leader is handing over. `step` has already dropped messages of earlier
         terms.
         """
-        if self.membership.is_voter(self.id) and self.log.last_index >= order.index:
+        if self.may_campaign and self.membership.is_voter(self.id) and self.log.last_index >= order.index:
             self._campaign(pre=False, transfer=True)
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:

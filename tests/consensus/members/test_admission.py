@@ -160,16 +160,16 @@ def test_before_the_cluster_is_formed_all_possible_members_are_accepted(membersh
     assert gate.trust_of(sender(1)) is PeerTrust.MEMBER
 
 
-def test_an_unbound_member_is_accepted_and_remembered_for_binding() -> None:
+def test_an_unbound_voter_does_not_count_but_is_remembered_for_binding() -> None:
     gate = admission(roster(unbound=(1,)))
-    assert gate.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
+    assert gate.trust_of(sender(1, disk=999)) is PeerTrust.UNRECORDED
     assert gate.log_ids == {0: log_id_text(100), 1: log_id_text(999)}
 
 
 def test_a_membership_change_reclassifies_the_same_sender() -> None:
     """Planted bug: keeping the cached decision from the previous membership."""
     gate = admission(roster(unbound=(1,)))
-    assert gate.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
+    assert gate.trust_of(sender(1, disk=999)) is PeerTrust.UNRECORDED
     gate.membership_changed(MEMBERS, INDEX + 1, roster())
     assert gate.trust_of(sender(1, disk=999)) is PeerTrust.REQUESTS_ONLY
 

@@ -197,3 +197,21 @@ def test_an_empty_node_does_not_vote_while_most_nodes_with_data_are_silent(src: 
     assert five.decide(1) is None
     five.on_frame(frame(src, item, EXISTING_ID), 2)
     assert five.decide(2) == NOBODY_YET
+
+
+def test_the_founders_are_the_voters_that_have_answered() -> None:
+    three = founding(3)
+    three.on_frame(frame(1), 1)
+    assert three.founders(5) == {0: 5, 1: 7}
+    three.on_frame(frame(2, Heartbeat(2, 0, 1, 0, 0, 0), EXISTING_ID), 2)
+    assert three.founders(5) == {0: 5}, "it joins a cluster that others have founded"
+
+
+def test_a_wiped_node_makes_the_answers_of_absent_nodes_obsolete() -> None:
+    """The two may have founded a cluster since. Planted bug: the old answer counts, and a second one is founded."""
+    three = founding(3)
+    three.on_frame(frame(1), 1)
+    three.on_frame(frame(2), 1)
+    three.on_frame(PeerFrame(Sender("local", "", 2, 8, 8, 0, 0), 0, [HELLO]), 2)
+    assert three.decide(2) is None
+    assert three.silent == ["node1"]

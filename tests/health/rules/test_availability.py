@@ -176,3 +176,22 @@ def test_the_refusal_of_an_extension_is_not_a_lost_quorum() -> None:
     (finding,) = findings_by_code(*(refusal.observation(address(i)) for i in range(5))).values()
     assert "own_routes_only" in finding.text(NOW_MS)
     assert "token" not in finding.text(NOW_MS)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_missing_founder_is_to_be_started_unless_its_data_is_lost(is_lost: bool) -> None:
+    waiting = {"awaited_founders": [0], "lost_founders": [0] * is_lost}
+    nodes = [observed(i, answer(i, **LEADERLESS, consensus=waiting)) for i in range(1, 5)]
+    findings = findings_by_code(observed(0, REFUSED), *nodes)
+    assert "no_leader" not in findings
+    text = findings["no_quorum"].text(NOW_MS)
+    assert ("until you start node0" in text, "recover" in text) == (not is_lost, is_lost)
+    assert ("can lose acknowledged writes" in text) == is_lost
+
+
+def test_a_voter_that_has_never_joined_is_reported() -> None:
+    leader = answer(0)
+    for row in leader["consensus"]["membership"]["members"]:
+        row["incarnation"] = "" if row["id"] == 4 else "ab" * 8
+    findings = findings_by_code(observed(0, leader))
+    assert [(code, finding.node) for code, finding in findings.items()] == [("never_joined", "node4")]

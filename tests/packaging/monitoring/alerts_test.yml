@@ -32,6 +32,7 @@ tests:
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_base", severity="warning"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_check", severity="warning"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_gap", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="never_joined", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="no_spare", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="spare_down", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="broken_link", severity="warning", member="b"}', values: "1x120"}
@@ -62,6 +63,7 @@ tests:
           - {value: 1, labels: '{alertname="VaultDBArchiveBase", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBArchiveCheck", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBArchiveGap", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBNeverJoined", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBNoSpare", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBSpareDown", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBWeakVoters", severity="warning"}'}

@@ -5,6 +5,7 @@ expected failure message. The bugs are patched in at run time, so the production
 """
 
 from tests.simulation.bugs import (
+    disk_loss,
     lease_lengths,
     lease_rules,
     log,
@@ -20,6 +21,7 @@ from tests.simulation.bugs import (
 )
 
 __all__ = [
+    "disk_loss",
     "lease_lengths",
     "lease_rules",
     "log",

@@ -16,14 +16,19 @@ A program that lacks a format version in use (vaultdb/versions.py) would drop me
 its own are not accepted either. One that never announced its versions may be of the first release, and gets a NOTICE.
 Later releases exit by themselves when they learn the versions in use.
 
-Until a cluster is formed, there is nothing to compare with. A wiped disk goes undetected if it is wiped before a leader
-has bound its log id and that binding has reached the next leader.
+A node that has never seen a voter cannot tell whether it is new or wiped. So a voter counts towards a majority, even
+its own, only under a log id that this node's log has recorded. Binding an id is therefore a change of the membership,
+which the voters that already count must begin. Until the roster has ids, a node relies on its *founders*: itself and
+the voters that it met before its log had an entry. The first leader binds exactly its founders, and acknowledges no
+write until they all have its entries, so none of them can meet a wiped disk later and take it for a founder. A log of
+release 0.8.0 or earlier has no founders, and counts every voter until its roster has ids.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from enum import Enum, IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args
 
 from msgspec import structs
 
@@ -36,13 +41,18 @@ from vaultdb.consensus.peers.roster import UNFORMED, Roster, log_id_text
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import (
     Append,
+    AppendResponse,
     Heartbeat,
+    HeartbeatResponse,
     InstallSnapshot,
+    LeaseRequest,
     LongLeaseHeartbeat,
     NodeId,
     TimeoutNow,
     VoteRequest,
+    VoteResponse,
 )
+from vaultdb.raft.progress import Progress
 from vaultdb.raft.quorum import has_quorum
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.versions import Versions
@@ -62,6 +72,8 @@ class PeerTrust(Enum):
     """Says which messages this node accepts from a sender."""
 
     MEMBER = "member"
+    UNRECORDED = "unrecorded"
+    """The sender is a voter whose log id is not recorded. It is treated as a member, but counts towards no majority."""
     REQUESTS_ONLY = "asker"
     """The sender's vote requests and its messages as a leader are accepted, but not its votes and acknowledgements."""
     IGNORED = "outcast"
@@ -90,6 +102,8 @@ announce its format versions again. This node may just have missed the announcem
 quorum.
 """
 _ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
+    PeerTrust.UNRECORDED: frozenset(get_args(PeerItem))
+    - {VoteResponse, AppendResponse, HeartbeatResponse, LeaseRequest},
     PeerTrust.REQUESTS_ONLY: frozenset(
         {
             VoteRequest,
@@ -122,9 +136,23 @@ class _Assessment(NamedTuple):
 class Admission:
     """Decides how far each peer is trusted, and records whether the cluster has excluded this node itself."""
 
-    def __init__(self, me: Sender, durable_positions: PositionTable) -> None:
-        """`me` is this node's identity in frames, without the cluster id."""
+    def __init__(
+        self,
+        me: Sender,
+        durable_positions: PositionTable,
+        base_index: int = 0,
+        log_end: Callable[[], tuple[int, int]] = lambda: (0, 0),
+    ) -> None:
+        """`me` is this node's identity in frames, without the cluster id. Its log begins after `base_index`, and
+        `log_end` returns the term and the index at which it ends.
+        """
         self._me = me
+        self._base_index = base_index
+        self._log_end = log_end
+        self._recorded: dict[NodeId, int] = {}
+        """The log ids under which voters count. If it is empty, every voter counts."""
+        self.is_founding = False
+        """Whether the roster has no log ids yet, so that the founders take their place."""
         self._durable_positions = durable_positions
         self._membership = Membership(())
         self._index = 0
@@ -183,7 +211,12 @@ class Admission:
 
     @property
     def log_ids(self) -> dict[NodeId, str]:
-        """The id of each node's write-ahead log, as last seen in its messages. This node is included."""
+        """The id of each node's write-ahead log, as last seen in its messages. This node is included.
+
+        While the cluster begins, these are the recorded ids of the founders.
+        """
+        if self.is_founding:
+            return {node: log_id_text(log_id) for node, log_id in self._recorded.items()}
         return self._log_ids
 
     @property
@@ -217,9 +250,14 @@ class Admission:
         self._membership, self._index, self._roster = membership, index, roster
         self._assessments.clear()
         self._log_ids = {self._me.src: log_id_text(self._me.log_id)}
+        positions = self._durable_positions
+        bound = {node: int(member.log_id, 16) for node, member in roster.members.items() if member.log_id}
         if roster.cluster_id:
-            known = {int(member.log_id, 16) for member in roster.members.values() if member.log_id}
-            self._durable_positions.retain(known | {self._me.log_id})
+            positions.retain({*bound.values(), self._me.log_id})
+        if any(member.log_id for member in committed.members.values()):
+            positions.founders.clear()
+        self.is_founding = not bound and bool(positions.founders)
+        self._recorded = bound if has_quorum(membership.voter_sets, bound) else positions.founders
         own = self._assess(self.me)
         is_removed_for_good = own.reason is ExclusionReason.REMOVED and committed_roster is None
         if own.reason is ExclusionReason.OLD_COPY:
@@ -243,10 +281,42 @@ class Admission:
         ):
             if len(self._assessments) >= _SENDERS_MAX:
                 self._forget_senders()
-            assessment = self._assessments[sender.src] = self._assess(sender)
-            if assessment.trust in (MEMBER, PeerTrust.REQUESTS_ONLY):
+            assessment = self._assess(sender)
+            if assessment.trust is PeerTrust.UNRECORDED and self._is_new_founder(sender):
+                self._durable_positions.add_founder(sender.src, sender.log_id)
+                assessment = self._assess(sender)
+            self._assessments[sender.src] = assessment
+            if assessment.trust in (MEMBER, PeerTrust.UNRECORDED, PeerTrust.REQUESTS_ONLY):
                 self._log_ids[sender.src] = log_id_text(sender.log_id)
         return assessment.trust
+
+    def is_member(self, sender: Sender) -> bool:
+        """Return whether `sender` is a member, even if it counts towards no majority yet."""
+        return self.trust_of(sender) in (MEMBER, PeerTrust.UNRECORDED)
+
+    def _is_new_founder(self, sender: Sender) -> bool:
+        """After a restore, a founder must have started with the restored data, which a wiped node has not."""
+        is_open = self.is_founding and sender.src not in self._recorded
+        return is_open and self._log_end()[1] == self._base_index <= sender.start_index
+
+    def counts(self, voter: NodeId) -> bool:
+        """Return whether `voter` counts towards a majority, provided that it still has its data."""
+        return not self._recorded or voter in self._recorded
+
+    @property
+    def lost(self) -> set[NodeId]:
+        """The members that were last seen with a wiped disk, or with an outdated copy of their data."""
+        return {
+            src
+            for src, (sender, _, reason) in self._assessments.items()
+            if reason in (ExclusionReason.WIPED, ExclusionReason.OLD_COPY)
+            or (self.is_founding and self._recorded.get(src, sender.log_id) != sender.log_id)
+        }
+
+    def lagging_founders(self, progress: Mapping[NodeId, Progress]) -> list[NodeId]:
+        """Return the founders for which a leader with this `progress` must wait before it binds their log ids."""
+        founders = sorted((self._recorded.keys() & progress.keys()) - self.lost) if self.is_founding else []
+        return [node for node in founders if progress[node].match_index < self._log_end()[1]]
 
     def on_versions(self, sender: Sender, announcement: VersionAnnouncement) -> None:
         """Record the format versions that the sender supports.
@@ -274,6 +344,9 @@ class Admission:
         if trust is PeerTrust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
             # This only triggers a version announcement, and two nodes may each consider the other too old.
             is_accepted = True
+        if trust is PeerTrust.UNRECORDED and type(item) is VoteRequest:
+            # The candidate counts its own vote, which is right only if it has a roster that this node lacks.
+            is_accepted = (item.last_term, item.last_index) > self._log_end()
         if self.is_silenced and type(item) in _CAMPAIGN_ITEMS:
             is_accepted = False
         self.dropped_total += not is_accepted
@@ -315,12 +388,8 @@ class Admission:
         """Whether so many voters have lost their data, or run on an outdated copy of it, that the rest are no
         quorum.
         """
-        lost = {
-            src
-            for src, assessment in self._assessments.items()
-            if assessment.reason in (ExclusionReason.WIPED, ExclusionReason.OLD_COPY)
-        }
-        return not has_quorum(self._membership.voter_sets, {*self._membership.nodes} - lost)
+        counted = {node for node in self._membership.nodes if self.counts(node) or self.is_founding}
+        return not has_quorum(self._membership.voter_sets, counted - self.lost)
 
     def foreign(self, now_ns: int) -> list[dict[str, Any]]:
         """Return the node id and cluster id of each recent sender that belongs to a different cluster with the same
@@ -354,6 +423,8 @@ class Admission:
             return _Assessment(sender, newer, ExclusionReason.REMOVED if was_member else None)
         if member is not None and member.log_id not in ("", log_id):
             return _Assessment(sender, newer, ExclusionReason.WIPED)
+        if self._recorded and self._recorded.get(src) != sender.log_id and self._membership.is_voter(src):
+            return _Assessment(sender, PeerTrust.UNRECORDED, None)
         return _Assessment(sender, MEMBER, None)
 
     def _missing_versions(self, sender: Sender) -> str:

@@ -22,7 +22,7 @@ from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.consensus.requests.replies import ApiReplies
 from vaultdb.errors import BadRequest, TooStale, Unavailable
 from vaultdb.raft.membership import Membership
-from vaultdb.raft.messages import NOBODY
+from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink
@@ -38,10 +38,12 @@ _ALIVE_MIN_NS = 5_000 * NS_PER_MS
 """A peer counts as alive for the founding timeout after it has accepted a connection, but at least for this long, which
 covers the pause between two attempts to connect.
 """
+_Beginning = tuple[Membership, dict[NodeId, int]]
 
 
-def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink) -> Membership | None:
-    """Return the membership with which the empty log of `node` begins, or None if the process is stopped meanwhile.
+def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink) -> _Beginning | None:
+    """Return the membership with which the empty log of `node` begins and the log ids of its founders, or None if
+    the process is stopped meanwhile.
 
     `log_id` is the id of that log, by which the peers may know the node from now on. Raises AddressTaken, or
     WrongRelease if an existing cluster uses formats that this program does not support.
@@ -60,6 +62,7 @@ class _Bootstrap:
 
     def __init__(self, node: NodeConfig, log_id: int, context: zmq.Context[sockets.Socket]) -> None:
         self._node = node
+        self._log_id = log_id
         self._context = context
         self._waiter = sockets.SocketPoller()
         self._peers = PeerBus(context, node, self._waiter, PeerResolver(), load_peer_keys(node))
@@ -78,7 +81,7 @@ class _Bootstrap:
         self._logger = logger("consensus")
         self._last_logged = ""
 
-    def run(self, supervision: SupervisorLink) -> Membership | None:
+    def run(self, supervision: SupervisorLink) -> _Beginning | None:
         while not supervision.stopping:
             supervision.heartbeat()
             self._run_once()
@@ -86,7 +89,7 @@ class _Bootstrap:
             membership = self._founding.decide(now_ns)
             if membership is not None:
                 self._log_decision(membership)
-                return membership
+                return membership, self._founding.founders(self._log_id)
             if now_ns - self._begun_ns >= _EXPLAIN_AFTER_NS:
                 self._explain()
         return None

@@ -13,18 +13,23 @@ with the hard state in the log (`notes`). So the positions of the last second be
 
 An old copy that has received a notice still follows the leader, so its next process would start at the leader's term
 and look sound. To prevent that, it immediately stores a position for itself that no log can ever reach.
+
+While a cluster begins, the notes also hold the log ids of its founders (admission.py). Releases up to 0.8.0 treat such
+notes as empty.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from vaultdb.consensus.peers.format import Sender
 from vaultdb.errors import BadRequest
+from vaultdb.raft.messages import NodeId
 from vaultdb.wire.codec import pack, unpack
 
 _VERSION = 1
 _ROW_TYPES = (int, int, int, int)
+_FOUNDER_TYPES = (int, int)
 _ROWS_MAX = 256
 
 _BEYOND_ALL_TERMS = 1 << 62
@@ -43,10 +48,13 @@ class PositionTable:
         The table starts empty if `notes` is empty or in an unknown format.
         """
         self._rows: dict[int, tuple[int, int, int]] = {}
+        self.founders: dict[NodeId, int] = {}
+        """The log id of each voter with which this node began the cluster, until a committed roster has log ids."""
         try:
             match unpack(notes) if notes else None:
-                case [version, list(rows)] if version == _VERSION and all(map(_is_row, rows)):
+                case [version, list(rows), *founders] if version == _VERSION and all(map(_is_row, rows)):
                     self.merge(rows)
+                    self.founders = {row[0]: row[1] for row in founders if _is_row(row, _FOUNDER_TYPES)}
         except BadRequest:
             pass  # written by another release
         self.is_changed = False
@@ -67,6 +75,10 @@ class PositionTable:
         """
         self.record(log_id, _NO_INSTANCE, _BEYOND_ALL_TERMS, 0)
         self.is_urgent = self.is_urgent or self.is_changed
+
+    def add_founder(self, node: NodeId, log_id: int) -> None:
+        self.founders[node] = log_id
+        self.is_changed = self.is_urgent = True
 
     def is_ahead_of(self, sender: Sender) -> bool:
         """Return whether `sender` runs on an outdated copy of its log.
@@ -93,8 +105,13 @@ class PositionTable:
 
     def notes(self) -> bytes:
         self.is_changed = self.is_urgent = False
-        return pack([_VERSION, self.rows()])
+        return pack([_VERSION, self.rows(), *self.founders.items()])
 
 
-def _is_row(value: object) -> bool:
-    return isinstance(value, list) and tuple(map(type, value)) == _ROW_TYPES
+def founders_notes(founders: Mapping[NodeId, int]) -> bytes:
+    """Return the notes with which a new log begins."""
+    return pack([_VERSION, [], *founders.items()])
+
+
+def _is_row(value: object, types: tuple[type, ...] = _ROW_TYPES) -> bool:
+    return isinstance(value, list) and tuple(map(type, value)) == types

@@ -59,6 +59,7 @@ class FoundingDecision:
         self._last_change_ns = now_ns
         self._cluster_ids: dict[NodeId, str] = {}
         """The cluster id that each node last reported, or "" if it has no cluster."""
+        self._log_ids: dict[NodeId, int] = {}
         self._is_founded = False
         """Whether a configured node has just founded the cluster, with this node as a member."""
         self._is_member = False
@@ -82,6 +83,10 @@ class FoundingDecision:
             cluster_id = UNKNOWN
         if cluster_id == UNFORMED.cluster_id and src not in self._names:
             return  # the sender has no data either, and is not in this configuration
+        if self._log_ids.get(src, frame.sender.log_id) != frame.sender.log_id:
+            # The sender was wiped, and may have founded a cluster before with the nodes that have since fallen silent.
+            self._cluster_ids = {node: one for node, one in self._cluster_ids.items() if one or node in self.alive}
+        self._log_ids[src] = frame.sender.log_id
         if self._cluster_ids.get(src) != cluster_id:
             self._cluster_ids[src], self._last_change_ns = cluster_id, now_ns
         for item in frame.items:
@@ -133,6 +138,13 @@ class FoundingDecision:
         if not self.silent or (is_due and self._is_majority and not self._silent_but_alive):
             return self._first
         return None
+
+    def founders(self, log_id: int) -> dict[NodeId, int]:
+        """Return the log ids to record in the new log: this node's own `log_id` and, if it founds the cluster, those of
+        the voters that have answered.
+        """
+        answered = () if self._is_member else self._cluster_ids
+        return {node: self._log_ids[node] for node in self._first.voters if node in answered} | {self._me: log_id}
 
     @property
     def _is_majority(self) -> bool:

@@ -39,7 +39,9 @@ class Members:
         self._hello = Hello(node.me.host, node.me.peer_port)
         self.durable_positions = PositionTable(log.notes)
         me = Sender(node.config.cluster.name, "", node.id, log.log_id, instance_id, raft.term, raft.last_index)
-        self.admission = Admission(me, self.durable_positions)
+        self.admission = Admission(
+            me, self.durable_positions, log.base_index, lambda: (raft.last_term, raft.last_index)
+        )
         self.data_loss = DataLossDetector(auto_rebuild=node.config.cluster.auto_rebuild)
         self.addresses = AddressBook(node)
         self.disconnected_ns: dict[NodeId, int] = {}

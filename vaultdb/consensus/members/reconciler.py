@@ -64,7 +64,7 @@ class RosterReconciler:
         raft = self._raft
         if now_ns < self._next_ns or not raft.is_membership_committed or raft.membership.is_joint:
             return
-        if raft.transferring != NOBODY:
+        if raft.transferring != NOBODY or self._admission.lagging_founders(raft.progress):
             return
         log_ids, new_versions = (
             self._admission.log_ids,

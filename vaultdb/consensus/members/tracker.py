@@ -87,6 +87,7 @@ class MembershipTracker:
         committed_roster = None if self.is_committed else rosters.parse(self._committed_membership.context)
         in_use = self._admission.in_use
         self._admission.membership_changed(self._membership, self._raft.membership_index, self.roster, committed_roster)
+        self._raft.allow_campaigns(self._admission.counts(self._raft.id))
         if in_use != self._admission.in_use:
             self._versions_changed()
         self._addresses.membership_changed(self._membership, self.roster, self._peers.connected)

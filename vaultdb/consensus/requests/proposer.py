@@ -62,7 +62,7 @@ class Proposer:
                 router.refuse_local(disk_space.refusal())
         elif disk_space.is_full or (leads_quorum and disk_space.lacks_quorum(self._raft.membership.voter_sets)):
             router.refuse(disk_space.refusal())
-        elif leads_quorum and (not self.log_time.is_known or router.may_have_to_resend):
+        elif leads_quorum and (not self.log_time.is_known or router.may_have_to_resend or self._admission.is_founding):
             router.hold()
         elif leads_quorum:
             self._may_append = self._propose(time.boot_ns)

@@ -99,7 +99,10 @@ def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report that fewer than a majority of the voters are up."""
+    """Report that fewer than a majority of the voters are up, or that the cluster is waiting for a founder."""
+    if (waiting := _waiting_for_founders(cluster)) is not None:
+        yield waiting
+        return
     if cluster.rejects_token or cluster.is_starting or len(cluster.reachable_voters) >= cluster.quorum:
         return
     missing = _missing_voters(cluster)
@@ -131,8 +134,35 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
     )
 
 
+def _waiting_for_founders(cluster: ClusterObservation) -> Finding | None:
+    """A leader knows best. Without one, the node with the newest membership knows which voters have joined."""
+    statuses = [*cluster.statuses.values()] if cluster.leader is None else [cluster.leader_status]
+    status = max(filter(None, statuses), key=lambda one: (one.membership_index, one.awaited_founders), default=None)
+    if status is None or not status.awaited_founders:
+        return None
+    startable = {*status.awaited_founders} - {*status.lost_founders}
+    if startable:
+        what = f"The cluster is waiting for {cluster.names_of(startable)}"
+        why = "the nodes that founded it are needed until the other voters have joined"
+        effect = f"writes are refused until you start {cluster.names_of(startable)}"
+    else:
+        what = f"The data of {cluster.names_of(status.lost_founders)} is lost"
+        why = "the cluster needs it, because the other voters have never joined"
+        effect = (
+            f"{_NO_SERVICE} until you put that data back or use `{cluster.observer.command('recover')}`, which can lose"
+            " acknowledged writes (docs/operating/backup.md)"
+        )
+    remedy = next((members.recovery_remedy(cluster, n) for n in cluster.nodes if n.address.id in startable), NO_REMEDY)
+    since_ms = _unavailable_since_ms(cluster)
+    return Finding(
+        code=NO_QUORUM, severity=Severity.CRITICAL, what=what, why=why, effect=effect, since_ms=since_ms, remedy=remedy
+    )
+
+
 def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
     """Report that a quorum is up but has no leader."""
+    if _waiting_for_founders(cluster) is not None:
+        return
     if cluster.statuses and cluster.leader is None and len(cluster.reachable_voters) >= cluster.quorum:
         first = next(node for node in cluster.nodes if node.status is not None)
         yield Finding(

@@ -16,6 +16,7 @@ UNREACHED = "node_unreached"
 NO_REPORT = "no_report"
 NOT_A_MEMBER = "not_a_member"
 NOT_ADMITTED = "not_admitted"
+NEVER_JOINED = "never_joined"
 RECEIVING = "receiving_snapshot"
 NOT_SERVING = "not_serving"
 REBUILD = "rebuild"
@@ -226,6 +227,22 @@ def _lag(cluster: ClusterObservation, status: NodeStatus) -> int:
     return 0 if newest is None or status.applied_index is None else newest - status.applied_index
 
 
+def never_joined(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Report a voter whose log id the leader has not recorded, although it has recorded others."""
+    listed = () if cluster.leader_status is None else cluster.leader_status.members.members
+    recorded = {member.id for member in listed if member.incarnation}
+    if recorded and node.address.id in cluster.voters - recorded:
+        yield Finding(
+            code=NEVER_JOINED,
+            severity=Severity.WARNING,
+            what=f"{node.name} is a voter, but has never joined the cluster",
+            effect="until you start it, it cannot replace a failed voter, and may found a second cluster",
+            has_duration=False,
+            node=node.name,
+            remedy=recovery_remedy(cluster, node),
+        )
+
+
 def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
     """Report a node that keeps restarting, unless it was last stopped on purpose."""
     starts = None if node.status is None else node.status.starts
@@ -292,4 +309,4 @@ def wrong_addresses(cluster: ClusterObservation, node: NodeObservation) -> Itera
         )
 
 
-RULES = (unresponsive, rebuilding, not_ready, flapping, processes, wrong_addresses)
+RULES = (unresponsive, rebuilding, not_ready, never_joined, flapping, processes, wrong_addresses)
