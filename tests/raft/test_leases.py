@@ -561,3 +561,42 @@ def test_a_read_by_lease_names_the_commit_index_of_the_leader() -> None:
     cluster.process_readys(0)
     cluster.settle()
     assert (cluster.members[1].reads, cluster[1].commit_index) == ({9: 3}, 2)
+
+
+class TestLargeMessages:
+    """A message that is still arriving shows that its sender was alive, but not when."""
+
+    def receive(self, cluster: Cluster, ticks: int, *links: tuple[int, int]) -> None:
+        """Let data arrive on `links`. Of the leader's messages, none arrives whole."""
+        for _ in range(ticks):
+            cluster.tick()
+            for src, dst in links:
+                cluster[dst].receiving_from(src)
+                cluster.process_readys(dst)
+            cluster.wire = [message for message in cluster.wire if message.src != 0]
+            cluster.settle()
+
+    @pytest.mark.parametrize("is_forwarding", [False, True])
+    def test_it_prevents_an_election_but_renews_no_lease_and_confirms_no_read(self, is_forwarding: bool) -> None:
+        cluster = leased()
+        term = cluster[0].term
+        if is_forwarding:  # The responses of n1 wait behind a large message of its own.
+            cluster.cut = {(1, 0), (2, 0)}
+        links = [(0, 1), (0, 2), *[(1, 0)] * is_forwarding]
+        self.receive(cluster, 10, *links)
+        cluster.read(0, 2)
+        self.receive(cluster, 50, *links)
+        assert [(cluster[node].leader, cluster[node].term) for node in range(3)] == [(0, term)] * 3
+        assert not cluster[0].has_lease
+        assert cluster.members[0].reads == {1: 2}
+
+    def test_a_leader_whose_data_stops_arriving_steps_down(self) -> None:
+        cluster = leased()
+        self.receive(cluster, 30, (0, 1), (0, 2))
+        self.receive(cluster, 21)
+        assert cluster[0].role is not Role.LEADER
+
+    def test_data_from_another_follower_delays_no_election(self) -> None:
+        cluster = leased()
+        self.receive(cluster, 60, (1, 2), (2, 1))
+        assert cluster[1].term > 1

@@ -8,6 +8,7 @@
     python -m tests.simulation --first 3000000                the same, with sites, spares and leader priorities
     python -m tests.simulation --first 4000000                the same, with wrong or late names and broken links too
     python -m tests.simulation --first 4500000                founding, restore and recovery, with one lost disk
+    python -m tests.simulation --first 4750000                read leases, with large frames that take long to arrive
     python -m tests.simulation --first 5000000                Redis transactions that wait, with a model of Raft
     python -m tests.simulation --minutes 10                   run as many seeds as fit in the time
     python -m tests.simulation --first 42 --seeds 1 --trace   run one seed, and print its full trace
@@ -33,6 +34,7 @@ a time limit.
     standby             automatic replacement and leader priorities, under long outages and flapping links
     links               exchanged addresses, late names, and the leader's decisions while single links are broken
     disk_loss           founding, restore and recovery with late nodes, and one disk that is wiped at any moment
+    slow_links          large frames, behind which heartbeats wait
     real_logs           real log files in addition to the model, and requests while a minority stays down
     wake_ups            the check that a process never sleeps while it has work
     liveness            the checks that the cluster recovers after the faults stop

@@ -275,6 +275,7 @@ class Cluster:
                     "logs_cut": sum(member.disk.image.base_index > 0 for member in self.members.values()),
                     "snapshots_installed": self.snapshots_installed,
                     "messages": self.network.sent_total,
+                    "large_frames": self.network.large_total,
                     "keys": self.keys,
                     "undecided_keys": self.undecided_keys,
                 }

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
-from tests.simulation.plan import LATE_MS_MAX, Plan
+from tests.simulation.plan import LARGE_FRAME_MS, LATE_MS_MAX, Plan
 from tests.simulation.world import World
 from vaultdb.consensus.members.connectivity import UNREACHED
 from vaultdb.consensus.peers.addresses import PeerAddresses
-from vaultdb.consensus.peers.format import Admin, Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement
+from vaultdb.consensus.peers.format import Admin, Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement, payload_bytes
+from vaultdb.consensus.timers import HOUSEKEEPING_INTERVAL_NS
 from vaultdb.raft.messages import KINDS, NodeId, TimeoutNow
 
 Link = tuple[NodeId, NodeId]
@@ -46,6 +47,8 @@ class Endpoint(Protocol):
 
     def arrived(self, frame: PeerFrame) -> None: ...
 
+    def partly_arrived(self, sender: Sender) -> None: ...
+
     def connection_changed(self, peer: NodeId, *, connected: bool) -> None: ...
 
 
@@ -72,7 +75,7 @@ class Network:
         """The frames waiting for a blocked link to reopen, each with the connection that it belongs to."""
         self.on_sent: Callable[[NodeId, Any], None] = lambda _src, _item: None
         self.on_late_order: Callable[[], None] = lambda: None
-        self.sent_total = self.lost_total = 0
+        self.sent_total = self.lost_total = self.large_total = 0
 
     # Connections.
 
@@ -151,6 +154,8 @@ class Network:
 
     def _forget(self, link: Link) -> None:
         self._epochs[link] = self._epochs.get(link, 0) + 1
+        if self._plan.large_frames:  # A new connection does not wait for the rest of a large frame.
+            self._last_arrival_ns.pop(link, None)
 
     def _is_blocked(self, link: Link) -> bool:
         return link in self.blocked or link[::-1] in self.blocked
@@ -221,6 +226,11 @@ class Network:
 
     def _pass_on(self, link: Link, key: tuple[int, int], sender: Sender, items: Sequence[PeerItem]) -> None:
         arrival_ns = max(self._world.now_ns + self._delay_ns(), self._last_arrival_ns.get(link, 0) + 1)
+        if self.is_hostile and self._world.chance(self._plan.large_frames) and any(map(payload_bytes, items)):
+            self.large_total += 1
+            begin_ns, arrival_ns = arrival_ns, arrival_ns + self._world.between_ms(*LARGE_FRAME_MS)
+            for at_ns in range(begin_ns + HOUSEKEEPING_INTERVAL_NS, arrival_ns, HOUSEKEEPING_INTERVAL_NS):
+                self._world.at(at_ns, self._deliver_part, link, key, sender)
         self._last_arrival_ns[link] = arrival_ns
         self._world.at(arrival_ns, self._deliver, link, key, sender, items)
 
@@ -261,6 +271,12 @@ class Network:
         if self._world.chance(self._plan.lateness):
             return self._world.between_ms(1.0, LATE_MS_MAX)
         return self._world.between_ms(*self._plan.delay_ms)
+
+    def _deliver_part(self, link: Link, key: tuple[int, int], sender: Sender) -> None:
+        node = self.endpoints[link[1]]
+        is_open = node.is_up and link[0] in node.connected and key == (self._epochs.get(link, 0), node.incarnation)
+        if is_open and link not in self.blocked:
+            node.partly_arrived(sender)
 
     def _deliver(self, link: Link, key: tuple[int, int] | None, sender: Sender, items: Sequence[PeerItem]) -> None:
         node = self.endpoints[link[1]]

@@ -198,6 +198,9 @@ class Member:
         self._frames.append(frame)
         self._wake_soon()
 
+    def partly_arrived(self, sender: Sender) -> None:
+        self.before_turn(lambda: self.driver.dispatcher.on_partial_frame(sender))
+
     def connection_changed(self, peer: NodeId, *, connected: bool) -> None:
         self._connection_changes.append((peer, connected))
         self._wake_soon()

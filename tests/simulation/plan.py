@@ -21,6 +21,8 @@ LINK_SEEDS = 4_000_000
 """From this seed on, addresses are also exchanged, names resolve late, and single links break."""
 DISK_LOSS_SEEDS = 4_500_000
 """From this seed on, the cluster is founded, restored or recovered, and loses one disk at any moment."""
+SLOW_LINK_SEEDS = 4_750_000
+"""From this seed on, some frames are large, and take long to arrive."""
 TRANSACTION_SEEDS = 5_000_000
 """Seeds from this one on run Redis clients against three nodes (transactions/), and use no plan."""
 
@@ -94,6 +96,8 @@ class Plan:
     """If true, the length of leases jumps, and each node has a different limit for it."""
     two_releases: bool = False
     """If true, the nodes with even ids have leases of a fixed length, and the cluster uses the formats of 0.6.0."""
+    large_frames: float = 0.0
+    """The probability that a frame with a payload is large, and occupies its link for LARGE_FRAME_MS."""
 
     @property
     def shares_leases(self) -> bool:
@@ -175,6 +179,7 @@ class Plan:
 
 
 LATE_MS_MAX = 1_500
+LARGE_FRAME_MS = (200.0, 1_500.0)
 
 
 def undisturbed(round_trip_ms: float) -> Plan:

@@ -20,8 +20,16 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.disk_loss import DiskLossCluster
 from tests.simulation.links import LinkCluster
-from tests.simulation.plan import DISK_LOSS_SEEDS, LINK_SEEDS, READ_PATH_SEEDS, STANDBY_SEEDS, TRANSACTION_SEEDS
+from tests.simulation.plan import (
+    DISK_LOSS_SEEDS,
+    LINK_SEEDS,
+    READ_PATH_SEEDS,
+    SLOW_LINK_SEEDS,
+    STANDBY_SEEDS,
+    TRANSACTION_SEEDS,
+)
 from tests.simulation.read_path.cluster import ReadPathCluster
+from tests.simulation.slow_links import slow_cluster
 from tests.simulation.standby import StandbyCluster
 from tests.simulation.transactions.cluster import TransactionCluster
 from tests.simulation.world import TRACE_LINES
@@ -75,6 +83,8 @@ def run_seed(seed: int, **options: Any) -> Cluster:
 def _cluster_of(seed: int, **options: Any) -> Cluster:
     if seed >= TRANSACTION_SEEDS:
         return TransactionCluster(seed, **options)
+    if seed >= SLOW_LINK_SEEDS:
+        return slow_cluster(seed, **options)
     if seed >= DISK_LOSS_SEEDS:
         return DiskLossCluster(seed, **options)
     if seed >= STANDBY_SEEDS:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -24,15 +25,20 @@ from tests.simulation.plan import (
     QUEUED_SEEDS,
     READ_LEASE_SEEDS,
     READ_PATH_SEEDS,
+    SLOW_LINK_SEEDS,
     STANDBY_SEEDS,
     TRANSACTION_SEEDS,
+    undisturbed,
 )
 from tests.simulation.real_logs import RealLogCluster
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
+from vaultdb.config import RaftSettings
+from vaultdb.consensus.dispatcher import Dispatcher
 from vaultdb.consensus.driver import Driver
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
 from vaultdb.consensus.status import consensus_status
+from vaultdb.runtime.clock import NS_PER_S
 
 pytestmark = pytest.mark.sources  # The simulation wraps RaftNode, which a compiled driver would refuse.
 
@@ -304,3 +310,46 @@ def test_one_lost_disk_loses_nothing_however_the_cluster_began(first: int, seeds
     assert figures["fault_wipe"] > 0.9 * seeds
     assert figures["commands"] > 20 * seeds
     assert figures["changes_done"] > seeds
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [pytest.param(0, 8, marks=pytest.mark.ci), (8, 100)])
+def test_large_frames_violate_no_promise(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(SLOW_LINK_SEEDS + seed).figures())
+    assert min(figures["large_frames"], figures["reads_by_lease"]) > seeds
+
+
+def distant_cluster(seconds: int, **changes: Any) -> Cluster:
+    """Run three voters that are 80 ms apart under load, without faults and with the timeouts for production."""
+    plan = replace(undisturbed(80.0), nodes=3, clients=4, keys=4, think_ms=20.0, read_leases=True, **changes)
+    raft = RaftSettings(election_timeout_min_ms=500, election_timeout_max_ms=1_000)
+    cluster = Cluster(LEASE_LENGTH_SEEDS, plan=plan, raft=raft)
+    cluster.nemesis.is_over = cluster.administrator.is_over = True
+    for member in cluster.members.values():
+        member.start()
+    cluster.world.run_until(3 * NS_PER_S)
+    for client in cluster.clients:
+        client.begin()
+    cluster.world.run_until((3 + seconds) * NS_PER_S)
+    return cluster
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_large_frames_cause_no_election(monkeypatch: pytest.MonkeyPatch, is_planted: bool) -> None:
+    """Planted bug: only whole frames show that a peer is alive."""
+    if is_planted:
+        monkeypatch.setattr(Dispatcher, "on_partial_frame", lambda *_: None)
+    cluster = distant_cluster(20, large_frames=0.5)
+    assert cluster.network.large_total > 10
+    assert (max(member.raft.term for member in cluster.members.values()) > 1) == is_planted
+
+
+def test_the_lease_of_a_distant_leader_covers_its_round_trip() -> None:
+    """Planted bugs: the lease keeps its shortest length; distant followers get read leases once it is longer."""
+    cluster = distant_cluster(3, reads=1.0)
+    [leader] = [member for member in cluster.members.values() if member.is_leader]
+    assert not cluster.world.run_until(
+        cluster.world.now_ns + 2 * NS_PER_S, lambda: leader.shown_index is None or bool(leader.raft.lease_holders)
+    )

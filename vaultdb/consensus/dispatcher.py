@@ -98,6 +98,11 @@ class Dispatcher:
             if notice is not None:
                 self._parts.peers.send(sender.src, notice)
 
+    def on_partial_frame(self, sender: Sender) -> None:
+        """Handle the news that more of a large frame from `sender` has arrived."""
+        if self._admission.trust_of(sender) is MEMBER:
+            self._raft.receiving_from(sender.src)
+
     def _step(self, sender: Sender, message: Message, _now_ns: int) -> None:
         if message.src == sender.src:
             self._raft.step(message)

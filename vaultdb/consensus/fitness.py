@@ -84,8 +84,9 @@ class LeaderFitness:
 
     def update(self, now_ns: int) -> None:
         """Sample the links, and report to the leader. Call this once a second."""
-        self.links.update(now_ns)
         raft = self._raft
+        learners = raft.membership.learners
+        self.links.update(now_ns, raft.membership.nodes if raft.id in learners else learners)
         self.unfitness = self._evaluate() if raft.role is Role.LEADER else None
         if raft.role is Role.FOLLOWER and raft.leader != NOBODY:
             report = [self._starts(), sorted(self.links.clean), self._disk_speed.is_slow, self._evaluate() is not None]

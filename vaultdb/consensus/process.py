@@ -219,10 +219,9 @@ class ConsensusProcess:
     def _poll_timeout_ms(self) -> int:
         """Return how long the loop may sleep: until the core's next timer, or the driver's next wake-up time."""
         driver = self._driver
-        ticks, is_waiting = driver.parts.raft.ticks_until_due(), driver.housekeeping.is_waiting
-        sleep_ns = min(
-            self._ticker.sleep_ns(ticks, monotonic_ns(), is_waiting=is_waiting), driver.wakes_at_ns - boot_ns()
-        )
+        ticks, now_ns = driver.parts.raft.ticks_until_due(), monotonic_ns()
+        is_waiting = driver.housekeeping.is_waiting or now_ns < self._peers.arrivals.busy_until_ns
+        sleep_ns = min(self._ticker.sleep_ns(ticks, now_ns, is_waiting=is_waiting), driver.wakes_at_ns - boot_ns())
         return -(-sleep_ns // NS_PER_MS) if sleep_ns > 0 else 0
 
     def _handle_events(self, ready: set[sockets.Socket | int]) -> None:
@@ -249,6 +248,9 @@ class ConsensusProcess:
             )
         self._driver.parts.requests.set_contended(self._contention.check(now_ns))
         self._supervision.publish_voters(len(self._driver.parts.raft.membership.voters))
+        leader, connected = self._driver.parts.raft.leader, self._peers.connected
+        for sender in self._peers.arrivals.sample({leader} if leader in connected else connected, now_ns):
+            self._driver.dispatcher.on_partial_frame(sender)
         self._scrub.check()
         self._peers.authenticate(set())  # This logs the aborted handshakes.
         self._snapshots.clean_up(now_ns)

@@ -2,7 +2,8 @@
 
 A short lease lets the cluster replace a dead leader or lease holder soon. On a busy machine, however, it ends before
 its renewal arrives, and the reads that then ask the leader make the machine busier still. So the length rises quickly
-while renewals are late, and falls slowly while they are punctual.
+while renewals are late, and falls slowly while they are punctual. The leader's lease begins when its heartbeat is sent,
+so the length also covers the round trip to a quorum.
 
 Safety does not depend on this choice. Each follower limits its own promise and reports it, and the leader relies only
 on those reports. A shorter length affects neither the promises nor the read leases that already exist.
@@ -61,6 +62,9 @@ class LeaseLength:
         if promised_us > self._promised_us:
             if self._renewed_us:
                 self.record_delay(now_us - self._renewed_us - self.lease_us // 2)
+                # The round trip uses up the start of each lease. A third of the rest must be left at the next renewal.
+                if 3 * (self._promised_us - now_us) < promised_us - now_us:
+                    self.record_delay(self.lease_us)
             self._promised_us, self._renewed_us, self.is_renewed = promised_us, now_us, True
             # The followers' own settings may allow less than was asked for.
             self.heartbeat_ticks = self._interval_for(min(self.lease_us, promised_us - self._asked_us))

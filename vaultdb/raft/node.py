@@ -107,6 +107,12 @@ class RaftNode:
         if self._protocol.replication is not None:
             self._protocol.replication.unreachable(peer)
 
+    def receiving_from(self, peer: NodeId) -> None:
+        """Report that more of a large message from `peer` has arrived. That prevents an election as a heartbeat or its
+        response would, but neither renews a lease nor confirms a read, because the message may be old.
+        """
+        self._protocol.receiving_from(peer)
+
     def allow_campaigns(self, is_allowed: bool) -> None:
         """Set whether this node may campaign, and so count its own vote. It answers vote requests in either case."""
         self._protocol.may_campaign = is_allowed

@@ -75,6 +75,8 @@ class Protocol:
         self.has_new_state = True
         """Whether the term, the vote, the role, the leader or the read lease may have changed since the last Ready."""
         self.leader: NodeId = NOBODY
+        self._term_leader: NodeId = NOBODY
+        """The leader that this node has followed in the current term, even if it has lost it since."""
         may_have_promised = (config.bound_at_start or config.lease_us > 0) and log.stable_index > 0
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
         self.may_campaign = True
@@ -140,6 +142,14 @@ class Protocol:
         if self.role is Role.FOLLOWER and self.leader != NOBODY:
             self.timer.lost_leader()
             self.timer.hurry()
+
+    def receiving_from(self, peer: NodeId) -> None:
+        if self.replication is not None:
+            if peer in self.replication.progress:
+                self.replication.progress[peer].active = True
+        elif peer == self._term_leader:
+            self._follow(peer)
+            self.outbox.append(HeartbeatResponse(self.id, peer, self.term, 0, 0))
 
     def _start_election(self) -> None:
         """Campaign after an election timeout, if this node is a voter.
@@ -388,7 +398,7 @@ class Protocol:
 
     def _enter_term(self, term: int) -> None:
         """Enter `term`, and drop the unsent votes and acknowledgements of the old one. Raft tolerates lost messages."""
-        self.term, self.vote = term, NOBODY
+        self.term, self.vote, self._term_leader = term, NOBODY, NOBODY
         self.outbox_after_sync.clear()
 
     def _become(self, role: Role, leader: NodeId) -> None:
@@ -507,6 +517,7 @@ class Protocol:
         """
         if self.leader == NOBODY:
             self._become_follower(self.term, leader)
+            self._term_leader = leader
         elif self.leader != leader:
             raise BrokenInvariant(f"internal error: term {self.term} has two leaders, nodes {self.leader} and {leader}")
         self.timer.heard_leader()

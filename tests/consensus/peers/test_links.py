@@ -126,3 +126,12 @@ def test_a_new_connection_counts_from_its_beginning() -> None:
     scenario.connected = set()
     scenario.links.update(scenario.now_s * NS_PER_S)
     assert scenario.links.stats(3, 0) == {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}
+
+
+def test_the_link_to_a_learner_may_be_slower() -> None:
+    scenario = LinkScenario()
+    scenario.seen = PacketCounts(10, 0, 250_000)
+    scenario.links.update(NS_PER_S, without_votes=[3])
+    assert scenario.links.stats(3, NS_PER_S)["bad_ms"] is None
+    scenario.links.update(2 * NS_PER_S)
+    assert scenario.links.stats(3, 2 * NS_PER_S)["bad_ms"] == 0

@@ -20,6 +20,7 @@ from vaultdb import limits
 from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.peers import format as peer_format
 from vaultdb.consensus.peers.addresses import PeerAddress
+from vaultdb.consensus.peers.arrivals import Arrivals
 from vaultdb.consensus.peers.bus import ConnectionChange, PeerBus
 from vaultdb.consensus.peers.format import Fetch, Floor, Forward, PeerItem, Sender, VersionAnnouncement
 from vaultdb.consensus.peers.resolver import PeerResolver
@@ -458,3 +459,25 @@ def test_a_full_cache_forgets_the_name_that_was_resolved_longest_ago(monkeypatch
         assert SocketPoller(descriptors=[resolver.fd]).wait(PATIENCE_MS)
         assert resolver.collect_results() == {host}
     assert [host for host in "abc" if resolver.addresses(host)] == ["a", "c"]
+
+
+def test_only_a_frame_that_is_still_arriving_counts_as_progress() -> None:
+    """Planted bugs: the PINGs of a process that hangs count; so does a whole frame, which delays a failover."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as outgoing,
+        server.accept()[0] as incoming,
+    ):
+        arrivals = Arrivals()
+
+        def sample(size_bytes: int, *, is_whole: bool = False) -> list[Sender]:
+            outgoing.sendall(bytes(size_bytes))
+            incoming.recv(size_bytes, socket.MSG_WAITALL)
+            if is_whole:
+                arrivals.frames[1] = sender(1), {zmq.SRCFD: incoming.fileno()}
+            return arrivals.sample({1}, 0)
+
+        assert sample(5_000, is_whole=True) == sample(5_000, is_whole=True) == sample(20) == []
+        assert sample(5_000) == [sender(1)]
+        incoming.close()
+        assert arrivals.sample({1}, 0) == []

@@ -33,7 +33,7 @@ def the_leader_counts_on_the_length_that_it_asked_for(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "promise", lambda self, lease_us=0: max(lease_us, original(self, lease_us)))
 
 
-@length_bug(pinned=18)
+@length_bug(pinned=21)
 def a_promise_is_longer_than_a_restarted_node_waits(patches: Patches) -> None:
     original = RaftConfig.promise_for
 

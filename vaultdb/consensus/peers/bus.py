@@ -30,6 +30,7 @@ from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.peers import format as peer_format
 from vaultdb.consensus.peers.address_probe import AddressProbe
 from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
+from vaultdb.consensus.peers.arrivals import Arrivals
 from vaultdb.consensus.peers.authenticator import PeerAuthenticator
 from vaultdb.consensus.peers.format import PeerFrame, PeerItem, Sender, VersionAnnouncement
 from vaultdb.consensus.peers.keys import PeerKeys
@@ -151,6 +152,7 @@ class PeerBus:
         self.monitors: dict[Socket, NodeId] = {}
         """The sockets to pass to `connection_changes` when they are readable."""
         self.connected: set[NodeId] = set()
+        self.arrivals = Arrivals()
         self._unidentified: set[NodeId] = set()
         """The connected peers that were asked to identify themselves, and have not done so."""
         self._accepted_ns: dict[NodeId, int] = {}
@@ -464,19 +466,20 @@ class PeerBus:
         One call returns a limited number of messages, and leaves the rest for the next call.
         """
         received = []
-        for frames in self._waiter.drain(self.listener):
+        for frames in self._waiter.drain(self.listener, copies=False):
             try:
                 frame = peer_format.decode(frames[-1])
             except BadRequest:
                 self.malformed_total += 1
                 continue
             sender = frame.sender
-            if frames[1] == peer_format.IDENTIFY and self._sender is not None:
+            if len(frames) > 2 and frames[1].bytes == peer_format.IDENTIFY and self._sender is not None:
                 self.reply(frames[0], peer_format.encode_identity(self._sender, sender.src))
             if sender.cluster != self._cluster or frame.dst != self._id or sender.src == self._id or sender.src < 0:
                 self.malformed_total += 1
             else:
                 received.append(frame)
+                self.arrivals.frames[sender.src] = sender, frames[1]
         return received
 
     def send(self, peer: NodeId, item: PeerItem) -> None:

@@ -244,8 +244,8 @@ def payload_bytes(item: PeerItem) -> int:
     return 0
 
 
-def decode(frame: bytes) -> PeerFrame:
-    """Decode a frame. Raises BadRequest if any part of it is malformed."""
+def decode(frame: Any) -> PeerFrame:
+    """Decode a frame, which may be any buffer. Raises BadRequest if any part of it is malformed."""
     try:
         version, cluster, cluster_id, src, log_id, instance_id, term, index, dst, items = _decode(frame)
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:

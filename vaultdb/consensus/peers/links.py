@@ -8,6 +8,7 @@ A bad link recovers only after half a minute of clearly better values, so that t
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from typing import Any
 
 from vaultdb.consensus.conditions import LoggedCondition
@@ -35,6 +36,7 @@ _BAD_S = 5
 
 Fewer losses mean little, because single packets also get lost when a machine is busy.
 """
+_LEARNER_FACTOR = 3
 _RECOVERED_FRACTION = 0.7
 """A slow link recovers when its round trips stay below this fraction of the limit."""
 
@@ -96,11 +98,12 @@ class LinkMonitor:
             "packet loss detected on peer links", "packet loss on peer links has ended"
         )
 
-    def update(self, now_ns: int) -> None:
+    def update(self, now_ns: int, without_votes: Collection[NodeId] = ()) -> None:
+        """No election depends on the links to the peers `without_votes`, so they may be slower."""
         found = {peer: packets for peer in self._peers.connected if (packets := self._peers.packets(peer)) is not None}
         self._links = {peer: self._links.get(peer) or LinkStats() for peer in found}
         for peer, link in self._links.items():
-            link.observe(found[peer], self._slow_ms, now_ns)
+            link.observe(found[peer], self._slow_ms * (_LEARNER_FACTOR if peer in without_votes else 1), now_ns)
         lossy = self.lossy
         self._loss_condition.report(bool(lossy), now_ns, sentence=self.description, peers=sorted(lossy))
 

@@ -130,6 +130,8 @@ class WaitingLine:
         else:
             count, body = execute()
             place = len(line)
+            while ticket.id in self.granted:  # A notice of this turn would arrive after its end.
+                self.granted.remove(ticket.id)
         waiter = self._waiters.by_id.get(ticket.id)
         succeeded, op_results = body
         may_join = number and key_hashes and len(line) < TICKETS_MAX
