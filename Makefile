@@ -111,10 +111,12 @@ check: $(VENV)/dev.stamp ## run the linter, the formatter's check and the type c
 	$(BIN)/mypy
 
 # See `python -m bench chaos --help`. SEED=<number> repeats the faults of an earlier run.
+# DISTANT=1 puts the members at three distant sites, and adds large values.
 SEED ?=
 MINUTES ?=
+DISTANT ?=
 chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)
-	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES))
+	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(DISTANT),--distant)
 
 # Measures the compiled build; BENCH_PROGRAM=. measures the sources. FULL=1 runs all workloads on a million keys, and
 # ROWS=<pattern> selects some. COMPARE=<commit> compares with that version instead of the other stores. KEPT=1 adds a

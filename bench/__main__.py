@@ -63,6 +63,9 @@ GROUPS = {
             "perf.neighbours.main", "the latency of small requests beside large ones", _OTHER_STORES
         ),
         "trading-day": Benchmark("perf.trading_day.main", "latency, CPU, memory and disk writes over 20 minutes"),
+        "distance": Benchmark(
+            "perf.distance", "three distant sites, beside etcd (root)", (*_FAULT_TOOLS, *_OTHER_STORES[:1])
+        ),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
         "large-data": Benchmark(

@@ -4,6 +4,7 @@ main, run             the command line, and the phases of a run
 cluster, operator     the cluster under test, and the automation that keeps it running
 nemesis, plan         inject faults into a `target` on a schedule that the seed determines
 faults/               the kinds of faults
+distance              the variant with distant sites and large values
 clients, watchers     the client processes, and the watcher in each of them
 mirrors               reads of mirrors, which are checked against their bound
 workload/             the operations that clients send, each with its model

@@ -123,10 +123,12 @@ def void_reasons(run: ChaosRun) -> list[str]:
     gap_s = max((stall.length_s for stall in majority.stalls(run.operations)), default=0.0)
     if gap_s > max(_GAP_S_ALLOWED, _GAP_SHARE_MAX * (run.healing_ns - run.start_ns) / NS_PER_S):
         reasons.append(f"void: an outage lasted {gap_s:.0f} s")
-    if not (run.lease_holders and run.local_reads):
+    if not ((run.lease_holders or run.is_distant) and run.local_reads):  # Distant followers get no read leases.
         reasons.append("void: no follower answered reads under a read lease")
     if limited.KIND in done and not any(record.errors[Busy.code] for record in run.records):
         reasons.append("void: the limit refused no write")
+    if run.is_distant:  # Such a run is too slow for every rare kind of operation to come up.
+        reasons = [reason for reason in reasons if not reason.endswith(" succeeded")]
     planned = run.fault_count + sum(NOT_INJECTED in event.text for event in run.events)
     if run.fault_count < max(1, _FAULT_SHARE_MIN * planned):
         reasons.append(f"void: only {run.fault_count} of {planned} faults came about")

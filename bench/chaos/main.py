@@ -1,6 +1,7 @@
 """Runs a real cluster under load while injecting faults of all kinds, and checks every reply that clients get.
 
     python -m bench chaos [--minutes 4] [--seed N] [--faults killed-node,cut-off]
+    python -m bench chaos --distant         three sites 80 ms apart, slow and lossy links, and large values
     python -m bench chaos --control         plants violations, and succeeds if all of them are found
     python -m bench chaos --judge FILE      checks the record of an earlier run again
 
@@ -44,6 +45,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=4.0)
     parser.add_argument("--faults", help=f"some of {', '.join(sorted(FAULTS))}; default: all")
     parser.add_argument("--control", action="store_true")
+    parser.add_argument("--distant", action="store_true")
     parser.add_argument("--judge", type=Path, metavar="FILE")
     arguments = results.parse(parser)
     if arguments.judge is not None:
@@ -52,7 +54,9 @@ def main() -> int:
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
     faults = None if arguments.faults is None else arguments.faults.split(",")
-    chaos_run = run(60 * arguments.minutes, arguments.seed, faults, is_control=arguments.control)
+    chaos_run = run(
+        60 * arguments.minutes, arguments.seed, faults, is_control=arguments.control, is_distant=arguments.distant
+    )
     if arguments.control:
         messages = [violation.message for violation in violations(chaos_run)]
         missed = controls.undetected_bugs(messages, has_collections=True)

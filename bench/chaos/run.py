@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from bench.chaos import distance
 from bench.chaos.clients import ClientProcess, ClientProcessSpec
 from bench.chaos.cluster import MachineAddress, OperatedCluster
 from bench.chaos.controls import drop_watch_event
@@ -78,6 +79,7 @@ class ChaosRun:
     """The number of followers that were seen with a read lease after the switch to the newest formats."""
     lease_lengths_ms: Collection[float] = ()
     """The lengths of read leases that the nodes reported."""
+    is_distant: bool = False
 
     @property
     def operations(self) -> list[RecordedOp]:
@@ -129,16 +131,23 @@ class ChaosRun:
         return "\n".join(f"{kind:15}" + "".join(f"{cell:>10}" for cell in cells) for kind, *cells in rows)
 
 
-def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_control: bool = False) -> ChaosRun:
+def run(
+    seconds: float,
+    seed: int,
+    faults: Collection[str] | None = None,
+    *,
+    is_control: bool = False,
+    is_distant: bool = False,
+) -> ChaosRun:
     """Runs load and faults for this many seconds, then heals the cluster. With `is_control`, bugs are planted in the
-    clients to test that the checkers find them.
+    clients to test that the checkers find them. For `is_distant`, see distance.py.
     """
     transports = VAULTDB_TRANSPORTS
     old_members = random.Random(seed).sample(range(MEMBERS), _OLD_MEMBERS)
     with OperatedCluster(old_members=old_members, has_tokens=seed % 4 == 0) as cluster, ExitStack() as stack:
         limited_token = limited.create_token(cluster) if cluster.token else ""
         token_revisions = cluster.digests()["revision"] if limited_token else 0  # Now every member knows the token.
-        chaos_run = ChaosRun(seed, monotonic_ns(), answers_ns=cluster.answers_ns)
+        chaos_run = ChaosRun(seed, monotonic_ns(), answers_ns=cluster.answers_ns, is_distant=is_distant)
         nemesis = ChaosNemesis(cluster, seed, faults=faults)
         chaos_run.events, chaos_run.impairments = nemesis.events, nemesis.impairments
         processes = []
@@ -151,7 +160,12 @@ def run(seconds: float, seed: int, faults: Collection[str] | None = None, *, is_
                 processes.append(ClientProcess(spec))
                 stack.callback(processes[-1].close)
         nemesis.excuse(cluster.members, chaos_run.start_ns)  # The clients need some seconds to start.
-        with cluster.sampling():
+        with cluster.sampling(), ExitStack() as variant:
+            if is_distant:
+                variant.enter_context(distance.separate_sites(cluster))
+                variant.enter_context(
+                    distance.large_writes(cluster, seed, f"{_FILLER_PREFIX}large", chaos_run.problems)
+                )
             _inject_and_upgrade(chaos_run, cluster, nemesis, seconds)
         chaos_run.healing_ns, chaos_run.silent_revisions = monotonic_ns(), token_revisions + cluster.retention_changes
         _for_each_process(chaos_run, processes, ClientProcess.stop)

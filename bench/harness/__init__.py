@@ -12,6 +12,7 @@ encrypted.py has two variants for tests of key management. etcd.py and sentinel.
 
     builds.py                   selects the compiled build, the sources or another commit
     network.py, partition.py    cut links: with nftables, or without root through relays (redirect_ports.py)
+    wire.py                     gives links a delay, a bandwidth and a loss rate
     lossy_proxy.py              drops replies to clients
     disks.py, strace.py         file systems that fill up or lose power; system calls that fail or stall
     wall_clock.py               shifts the wall clock of chosen processes

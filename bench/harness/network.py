@@ -7,6 +7,7 @@ Each host is a network namespace. A bridge in another namespace connects them, a
     network.cut((0, 1))               packets from host 0 to host 1 are silently dropped
     network.cut((1, 0), percent=20)   a random fifth of the packets from host 1 to host 0 are dropped
     network.heal()
+    network.separate(Distance(80, mbit_per_s=10), (0, 1))    hosts 0 and 1 are at different sites
 
 The namespaces are anonymous and no packet leaves them, so concurrent runs do not collide. The kernel removes each
 namespace with its last process and descriptor, however this process ends. It needs root, iproute2 and nftables.
@@ -24,6 +25,7 @@ import subprocess
 import threading
 from collections.abc import Iterable, Iterator
 
+from bench.harness import wire
 from bench.harness.partition import Link
 
 _CLONE_NEWNET = 0x40000000
@@ -69,6 +71,7 @@ class Network:
         """Create the namespaces and the bridge. Raises OSError or CalledProcessError on failure."""
         self._switch = _new_namespace()
         self._hosts = [_new_namespace() for _ in range(hosts)]
+        self._wire: wire.Wire | None = None
         self.losses: collections.Counter[tuple[Link, int]] = collections.Counter()
         """The number of `cut` calls that have not been undone, for each pair of a link and the percentage of packets to
         drop on it.
@@ -108,6 +111,24 @@ class Network:
             self.losses.clear()
         self._enforce(links or self._links())
 
+    def separate(self, distance: wire.Distance, *pairs: Link) -> None:
+        """Put `distance` between the two hosts of each pair from now on. `cut` still works, and `heal` keeps it.
+
+        TCP remembers its shortest round trip, so call this before the hosts connect if they will transfer much data.
+        """
+        if self._wire is None:
+            tuns = []
+            for host in range(len(self._hosts)):
+                with self.inside(host):
+                    tuns.append(wire.open_device())
+                    _run("ip", "link", "set", wire.DEVICE, "txqueuelen", "10000", "up")
+            self._wire = wire.Wire(tuns)
+        for src, dst in (*pairs, *(pair[::-1] for pair in pairs)):
+            self._wire.set(src, dst, distance)
+            with self.inside(src):
+                route = self.address(dst), "dev", wire.DEVICE, "src", self.address(src), "congctl", "cubic"
+                _run("ip", "route", "replace", *route)
+
     def _links(self) -> list[Link]:
         return list(itertools.permutations(range(len(self._hosts)), 2))
 
@@ -123,6 +144,8 @@ class Network:
                 _run("nft", "-f", "-", stdin=_DROP.format(rules="\n".join(rules)))
 
     def close(self) -> None:
+        if self._wire is not None:
+            self._wire.close()
         for namespace in (self._switch, *self._hosts):
             os.close(namespace)
 
