@@ -199,3 +199,28 @@ def test_both_clients_measure_a_real_cluster() -> None:
             wait_until(lambda: client.get("k") == b"1" and has_chosen(client), "the choice of a node")
             asyncio.run(read_until_chosen(nodes))
             assert client.get("k") == b"2"
+
+
+@pytest.mark.parametrize("site", [("node0", "node1"), ("node1", "node2")])
+def test_a_busy_node_is_preferred_to_one_at_another_site(site: tuple[str, str]) -> None:
+    """Planted bug: calls spill to the next node in the order, however far away it is."""
+    network = Network(**{f"node{n}": 80.0 for n in range(5) if f"node{n}" not in site})  # type: ignore[arg-type]
+    for node in network.executor.nodes.all:
+        if node.host in (*site, LEADER):
+            node.in_flight.update(range(10))
+    assert network.readers() | network.readers(level=STALE) <= {*site}
+    assert network.write() in (*site, LEADER)
+    network.silent = {*site}
+    assert network.readers() - {*site}, "a retry may go anywhere"
+
+
+def test_quick_stale_reads_do_not_shorten_the_timeout_of_linearizable_ones() -> None:
+    """Planted bug: all read levels share one estimate, so a follower that asks a distant leader seems slow."""
+    network = Network()
+    network.read_ms = {f"node{n}": 300.0 for n in range(5)}
+    network.readers(100)
+    network.read_ms = {}
+    network.readers(100, level=STALE)
+    _, timeout = network.executor._policy(Get("k", LINEARIZABLE), None)
+    assert timeout is not None
+    assert timeout.share == 1.0

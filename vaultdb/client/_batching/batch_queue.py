@@ -44,8 +44,8 @@ from vaultdb.errors import Forbidden, VaultError
 
 IN_FLIGHT_MAX = 2
 """While this many requests of a kind are in flight, further calls are queued."""
-DELAY_S_MAX = 0.2
-"""The longest time that queued calls wait for a request to finish. After that, they are sent anyway."""
+DELAY_S_MAX = 0.01
+"""The longest time that queued calls wait for a request to finish. It is far below a round trip between sites."""
 _DELAY_DIVISOR = 20
 """A call spends at most its timeout divided by this number in the queue."""
 QUEUES_MAX = 100

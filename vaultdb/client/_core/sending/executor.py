@@ -145,6 +145,7 @@ class RequestExecutor:
         self.batcher: Callable[[], Any] = lambda: None
         """A weak reference to the client's batcher, so that the connections are closed when the client is dropped."""
         self._get_timeout, self._write_timeout = AdaptiveTimeout(), AdaptiveTimeout()
+        self._weak_get_timeout = AdaptiveTimeout()  # These reads need no round trip to the leader.
         self._calls = 0
         self._next_discovery_ns = 0
         self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
@@ -338,7 +339,7 @@ class RequestExecutor:
                 if unknown is not None and write_id is not None:
                     raise undecided(unknown, node_error)
                 raise node_error or Unavailable("no node accepted the write before the timeout")
-            order = router.order(request, started_ns)
+            order = (router.first_order if budget.node is None else router.order)(request, started_ns)
             node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
             early_s = 0.0
             if adaptive is not None and len(node.in_flight) + 1 <= adaptive.retries:
@@ -402,7 +403,8 @@ class RequestExecutor:
             return _NODE_WRITES_MAX, self._write_timeout if has_choice and kind is not DeleteRange else None
         is_get = kind is GetMany or kind is Get
         is_spread = (is_get or kind is ScanPage) and request.level != LINEARIZABLE
-        return 1 if is_spread else _NODE_READS_MAX, self._get_timeout if is_get and has_choice else None
+        timeout = self._weak_get_timeout if is_spread else self._get_timeout
+        return 1 if is_spread else _NODE_READS_MAX, timeout if is_get and has_choice else None
 
     def _discover_members(self, budget: RetryBudget) -> Steps[None]:
         """Ask a node for the leader and the Redis protocol ports, using at most half of the call's remaining time."""

@@ -30,10 +30,12 @@ _ROUND_TRIPS = 3
 _NEAR_FACTOR = 1.5
 _NEAR_MARGIN_NS = 500 * NS_PER_US
 """A node is near if its round trip takes at most _NEAR_FACTOR times as long as the shortest one, plus this margin."""
+_SITE_NS = 10 * NS_PER_MS
+"""A node is at another site if its round trip takes this much longer than the shortest one."""
 _SLOW_NS = 100 * NS_PER_MS
 SLOW_READS_MAX = 3
 """A node is considered to lag if this many consecutive single-key reads are slow. A read is slow if it takes _SLOW_NS
-longer than the round trip to the most distant node.
+longer than three round trips to the most distant node, which a follower needs while the leader has no lease.
 """
 REPLICATION_NS = 100 * NS_PER_MS
 """How long after a write the followers may still lack it."""
@@ -54,6 +56,8 @@ class ReadRouter:
         them.
         """
         self._order: Sequence[NodeEndpoint] | None = None
+        self._local: Sequence[NodeEndpoint] = ()
+        """The nodes at the client's site. It is empty unless there are others."""
         self._has_leases = False
         self._next_survey_ns = 0
         self._slow_ns = _SLOW_NS
@@ -71,6 +75,14 @@ class ReadRouter:
             return None
         follows_write = now_ns < self._replicated_ns and request.level.read != "linearizable"
         return None if follows_write and self._nodes.by_rank[0] in self._near else self._order
+
+    def first_order(self, request: Request, now_ns: int) -> Sequence[NodeEndpoint] | None:
+        """Like `order`, for a first attempt, which never spills to another site: a busy node is quicker."""
+        order = self.order(request, now_ns)
+        if not self._local:
+            return order
+        nodes = order or self._nodes.by_rank
+        return [one for one in nodes if (one is nodes[0] or one in self._local) and one.retry_at_ns <= now_ns] or order
 
     def update(self, members: MemberList) -> Steps[None]:
         """Take the cluster's member list into account, and start measuring the nodes if that is due."""
@@ -133,11 +145,13 @@ class ReadRouter:
         """
         self._round_trips_ns = round_trips_ns
         if not round_trips_ns or not self._has_leases:
-            self._near, self._order = (), None
+            self._near, self._local, self._order = (), (), None
             return
         limit_ns = _NEAR_FACTOR * min(round_trips_ns.values()) + _NEAR_MARGIN_NS
         measured = [node for node in (*self._near[:1], *self._shuffled) if node in round_trips_ns]
         near = [node for node in measured if round_trips_ns[node] <= limit_ns]
         by_distance = sorted(round_trips_ns, key=round_trips_ns.__getitem__)
         self._near, self._order = near, [*dict.fromkeys((*near, *by_distance, *self._nodes.by_rank))]
-        self._slow_ns = _SLOW_NS + max(round_trips_ns.values())
+        local = [node for node in measured if round_trips_ns[node] <= round_trips_ns[by_distance[0]] + _SITE_NS]
+        self._local = local if len(local) < len(measured) else ()
+        self._slow_ns = _SLOW_NS + 3 * max(round_trips_ns.values())
