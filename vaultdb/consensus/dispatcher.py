@@ -65,12 +65,12 @@ class Dispatcher:
             Offer: lambda sender, item, _: self._on_offer(sender, item),
             Fetch: lambda sender, item, _: disk.snapshots.serve(sender, item),
             PublicKeys: lambda sender, item, _: members.keys.on_public_keys(
-                sender.src, item, is_member=admission.trust_of(sender) is MEMBER
+                sender.src, item, is_member=admission.is_member(sender)
             ),
             Hello: lambda sender, item, _: members.addresses.on_hello(
                 sender.src,
                 PeerAddress(item.host, item.port),
-                is_member=admission.trust_of(sender) is MEMBER,
+                is_member=admission.is_member(sender),
             ),
         }
 
@@ -97,6 +97,11 @@ class Dispatcher:
             notice = admission.notice_for(sender, now_ns, is_committed=is_committed)
             if notice is not None:
                 self._parts.peers.send(sender.src, notice)
+
+    def on_partial_frame(self, sender: Sender) -> None:
+        """Handle the news that more of a large frame from `sender` has arrived."""
+        if self._admission.trust_of(sender) is MEMBER:
+            self._raft.receiving_from(sender.src)
 
     def _step(self, sender: Sender, message: Message, _now_ns: int) -> None:
         if message.src == sender.src:

@@ -75,8 +75,11 @@ class Protocol:
         self.has_new_state = True
         """Whether the term, the vote, the role, the leader or the read lease may have changed since the last Ready."""
         self.leader: NodeId = NOBODY
+        self._term_leader: NodeId = NOBODY
+        """The leader that this node has followed in the current term, even if it has lost it since."""
         may_have_promised = (config.bound_at_start or config.lease_us > 0) and log.stable_index > 0
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
+        self.may_campaign = True
         self.ticks = 0
         self.now_us = 0
         """The current time, which only leases use.
@@ -140,6 +143,14 @@ class Protocol:
             self.timer.lost_leader()
             self.timer.hurry()
 
+    def receiving_from(self, peer: NodeId) -> None:
+        if self.replication is not None:
+            if peer in self.replication.progress:
+                self.replication.progress[peer].active = True
+        elif peer == self._term_leader:
+            self._follow(peer)
+            self.outbox.append(HeartbeatResponse(self.id, peer, self.term, 0, 0))
+
     def _start_election(self) -> None:
         """Campaign after an election timeout, if this node is a voter.
 
@@ -147,7 +158,7 @@ class Protocol:
         vote, because the others may need its log (thesis §4.2.2).
         """
         committed = self.log.membership_at(self.log.commit_index)
-        if self.membership.is_voter(self.id) or committed.is_voter(self.id):
+        if self.may_campaign and (self.membership.is_voter(self.id) or committed.is_voter(self.id)):
             self._campaign(pre=self.config.pre_vote)
         else:
             self._become(Role.FOLLOWER, NOBODY)
@@ -387,7 +398,7 @@ class Protocol:
 
     def _enter_term(self, term: int) -> None:
         """Enter `term`, and drop the unsent votes and acknowledgements of the old one. Raft tolerates lost messages."""
-        self.term, self.vote = term, NOBODY
+        self.term, self.vote, self._term_leader = term, NOBODY, NOBODY
         self.outbox_after_sync.clear()
 
     def _become(self, role: Role, leader: NodeId) -> None:
@@ -506,6 +517,7 @@ class Protocol:
         """
         if self.leader == NOBODY:
             self._become_follower(self.term, leader)
+            self._term_leader = leader
         elif self.leader != leader:
             raise BrokenInvariant(f"internal error: term {self.term} has two leaders, nodes {self.leader} and {leader}")
         self.timer.heard_leader()
@@ -621,7 +633,7 @@ class Protocol:
         """Campaign immediately, because the leader is handing over. `step` has already dropped messages of earlier
         terms.
         """
-        if self.membership.is_voter(self.id) and self.log.last_index >= order.index:
+        if self.may_campaign and self.membership.is_voter(self.id) and self.log.last_index >= order.index:
             self._campaign(pre=False, transfer=True)
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:
