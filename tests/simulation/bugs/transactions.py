@@ -69,7 +69,7 @@ def a_write_uses_an_overdue_key(patches: Patches) -> None:
     patches.setattr(Expirer, "expire_overdue", lambda *_: [])
 
 
-@transaction_bug(symptom="a script still waits beside slow scripts", pinned=8)
+@transaction_bug(symptom="a script still waits beside slow scripts", pinned=16)
 def a_delayed_commit_is_discarded_again_and_again(patches: Patches) -> None:
     await_turn, begin_commit = TxnAttempt.await_turn, TxnAttempt.begin_commit
 
