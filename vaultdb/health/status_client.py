@@ -134,6 +134,15 @@ class StatusClient:
             raise _no_answer(error, self._timeout_ms, self._trust) from error
 
 
+class RoundTripTimer(AsyncNodeHttpClient):
+    async def measure_ms(self) -> int:
+        """Time a TCP handshake, which the node's kernel completes even if its processes hang. Raises Unavailable."""
+        started_ns = monotonic_ns()
+        await self._connect()
+        self.close()
+        return (monotonic_ns() - started_ns) // NS_PER_MS
+
+
 def _document_of(response: Response) -> dict[str, Any]:
     if response.is_from_extension and response.status != 200:
         raise NoAnswer(str(response.error())[:TEXT_CHARACTERS_MAX], status=response.status, is_from_extension=True)
