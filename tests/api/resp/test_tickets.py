@@ -37,10 +37,23 @@ def test_a_turn_outlasts_the_way_of_its_commit(loop: Mock, latency_s: float, tur
 def test_a_notice_that_crosses_the_commit_grants_no_second_turn() -> None:
     node, on_turn = Mock(instance_id=1, **{"gate.turn_listeners": {}}), Mock()
     ticket = Ticket(node)
+    ticket.join([b"k"], TURN_MS)
+    _, on_probe = node.propose.call_args.args
     ticket.claim([b"k"], TURN_MS)
     ticket._begin_turn()
+    on_probe([IN_LINE])
     ticket.update(IN_LINE)
     ticket.wait(on_turn)
     on_turn.assert_not_called()
     ticket._begin_turn()
+    on_turn.assert_called_once()
+
+
+@pytest.mark.usefixtures("loop")
+def test_a_notice_that_arrives_with_the_outcome_of_a_commit_grants_a_turn() -> None:
+    ticket, on_turn = Ticket(Mock(instance_id=1, **{"gate.turn_listeners": {}})), Mock()
+    ticket.claim([b"k"], TURN_MS)
+    ticket._begin_turn()
+    ticket.update(IN_LINE)
+    ticket.wait(on_turn)
     on_turn.assert_called_once()
