@@ -215,3 +215,14 @@ def test_a_wiped_node_makes_the_answers_of_absent_nodes_obsolete() -> None:
     three.on_frame(PeerFrame(Sender("local", "", 2, 8, 8, 0, 0), 0, [HELLO]), 2)
     assert three.decide(2) is None
     assert three.silent == ["node1"]
+
+
+@pytest.mark.parametrize(("may_found", "alive"), [(False, ()), (True, (1, 2))])
+def test_a_node_that_would_not_found_a_cluster_follows_the_leader_of_a_new_one(may_found, alive) -> None:
+    """That leader has recorded this node as a founder, and commits nothing without it."""
+    three = founding(3)
+    three.may_found, three.alive = may_found, alive
+    three.on_frame(frame(1), 1)
+    assert three.decide(2 * PATIENCE_NS) is None
+    three.on_frame(frame(1, Heartbeat(1, 0, 1, 0, 0, 0)), 2)
+    assert three.decide(2) == Membership((0, 1, 2))

@@ -132,7 +132,11 @@ class FoundingDecision:
             return None
         if self._is_member:
             return NOBODY_YET
-        if self.cluster_id is not None or self._me in self._first.learners or not self.may_found:
+        if self.cluster_id is not None or self._me in self._first.learners:
+            return None
+        if self._has_leader and self._is_majority:
+            return self._first  # The others have founded the cluster, and may be waiting for this node.
+        if not self.may_found:
             return None
         is_due = self._is_founded or now_ns - self._last_change_ns >= self._timeout_ns
         if not self.silent or (is_due and self._is_majority and not self._silent_but_alive):
