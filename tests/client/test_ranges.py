@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import threading
@@ -15,8 +16,9 @@ from click.testing import CliRunner
 
 from bench.harness.cluster import LocalCluster
 from tests.client.scripted import Cluster
+from tests.client.transports import know_ports
 from tests.processes import PATIENCE_S, wait_until
-from vaultdb import Client, errors
+from vaultdb import AsyncClient, Client, errors
 from vaultdb.api.gateway.scans.cursor_table import CURSORS_MAX
 from vaultdb.cli import cli
 from vaultdb.client import Key
@@ -49,6 +51,21 @@ def test_finished_scans_do_not_evict_an_unfinished_one(client: Any) -> None:
 
 
 @pytest.mark.long
+def test_concurrent_scans_of_one_client_do_not_evict_each_other(address: str) -> None:
+    async def scan_together() -> list[int]:
+        async with AsyncClient(address, timeout_s=PATIENCE_S) as other:
+            know_ports(other)
+            await other.put_many({f"k {number}": b"" for number in range(3_001)})
+
+            async def count() -> int:
+                return len([entry async for entry in other.scan("k")])
+
+            await count()  # This opens a connection, on which the next scans can be pipelined.
+            return await asyncio.gather(*(count() for _ in range(2 * CURSORS_MAX)))
+
+    assert set(asyncio.run(scan_together())) == {3_001}
+
+
 def test_long_scans_and_consumers_leave_no_cursor(memory_node: MemoryNode, any_client: Any) -> None:
     for _ in range(2):
         any_client.txn(then=[Key("t/").append(b"")] * 5_001, once=False)
@@ -133,7 +150,9 @@ def test_commands_show_and_export_keys_that_are_not_utf8(address: str, node: Loc
     with Client(address) as client:
         before = str(client.put("n/a", b"0"))
     put_latin1_keys(node)
-    assert run("scan", "n/") == "n/a\t0\nn/\\xe8\t1\nn/\\xe9\t2\n"
+    printed = CliRunner().invoke(cli, ["scan", "n/", "--nodes", address])
+    assert "printed as escapes" in printed.stderr
+    assert printed.stdout == "n/a\t0\nn/\\xe8\t1\nn/\\xe9\t2\n"
     for listing in (["scan", "n/"], ["diff", "n/", "--from", before], ["history", "--prefix", "n/", "--from", before]):
         assert "n/\\xe9" in run(*listing)
         assert '"key_base64": "bi/p"' in run(*listing, "--json")

@@ -110,3 +110,8 @@ def test_a_program_closes_its_own_sessions_when_it_exits(address: str, node: Loc
     )
     statuses = [node.request(0, "POST", f"/session/{one}/keepalive").status for one in done.stdout.split()]
     assert statuses == [410] * 3
+
+
+def test_a_client_that_outlives_the_modules_prints_nothing() -> None:
+    program = "import sys, vaultdb; client = vaultdb.Client('127.0.0.1:1'); sys.excepthook = lambda *_: client"
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, check=True).stderr == b""

@@ -7,6 +7,8 @@ request, lock or thread, so it is safe in a finalizer. Whatever sessions remain 
 from __future__ import annotations
 
 import atexit
+import sys
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
@@ -65,7 +67,9 @@ class SessionOwner:
             spare = _Sessions(pool, *self._access, self.executor.proofs.now_ns())
             _spare.setdefault((forks.process(), frozenset(spare.addresses)), []).append(spare)
 
-    __del__ = give_up
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not is_finalizing():  # By then, the sessions are closed and this module's names may be gone.
+            self.give_up()
 
 
 @atexit.register

@@ -35,9 +35,11 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 from vaultdb.runtime.interrupts import raise_if_foreign
 
+_NEW_SCANS_MAX = 4
+"""The number of new scans that a connection pipelines. A node evicts the cursors of one that starts many at once."""
 NATIVE_CONNECTIONS_MAX = 4
 """The maximum number of connections to one node's Redis protocol port. The limit applies separately to writes, stale
-reads and other reads, which do not share connections.
+reads, new scans and other reads, which do not share connections.
 """
 HTTP_CALLS_MAX = 256
 """The maximum number of concurrent calls over HTTP, each on its own connection. Further calls wait."""
@@ -283,8 +285,10 @@ class AsyncWatchStream:
 def pool_of(request: Request) -> str:
     """Return the name of the connection pool for a request. Replies arrive in order, so separate pools keep reads from
     waiting behind writes, and stale reads behind other reads. Leases are renewed with the reads, because a write can
-    wait a long time for a transaction that holds its key.
+    wait a long time for a transaction that holds its key. A new scan can wait a long time for a cursor.
     """
+    if type(request) is ScanPage and not request.cursor:
+        return "scan"
     if isinstance(request, Get | GetMany | ScanPage):
         return "stale" if request.level.read == "stale" else "read"
     return "read" if type(request) is KeepLease else "write"
@@ -371,14 +375,14 @@ class AsyncConnectionPool:
         """Return the connection with the fewest calls in flight, or None if there is none. If no connection is idle,
         start opening another one for later calls.
         """
-        connections = state.native.setdefault((port, pool_of(request)), [])
+        connections = state.native.setdefault((port, pool := pool_of(request)), [])
         best: AsyncConnection | None = None
         for connection in connections:
             if connection.is_usable and (best is None or connection.in_flight < best.in_flight):
                 best = connection
         if best is None or best.in_flight:
             self._connect_in_background(state, port, connections)
-        return best
+        return None if best is not None and pool == "scan" and best.in_flight >= _NEW_SCANS_MAX else best
 
     def _connect_in_background(self, state: _LoopState, port: NodePort, connections: list[AsyncConnection]) -> None:
         """Open another connection in a background task, unless the pool is full, the port is backing off, or one is
