@@ -135,7 +135,7 @@ BUGS = {
         "redis_keys", importing._import_part, 'built, BufferedValue(b"", part.ttl_ms', 'built, BufferedValue(b"", 0'
     ),
     "a database counts all keys": Bug("redis_keys", keyspace._dbsize, "session.key_prefix", 'b""'),
-    "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
+    "a script does not delete": Bug("get", TxnBuffer._operations, "ops.append((commands.DELETE, key))", "pass"),
     "a key that is only read is not compared": Bug(
         "contended", TxnBuffer.compares, "self._found.items()", "self._found.items() if key in self._changes"
     ),
