@@ -251,7 +251,7 @@ def test_computed_keys_cost_linear_work(
         restarts = any(job.has_permit for job in jobs)  # On a slow machine, the script is long, and starts again.
         assert sum(bool(job.requests) for job in jobs) <= runs_max + restarts
         assert len(jobs) <= trips_max * (1 + restarts)
-        assert client.node.backends.reads - reads <= 4 * COUNT
+        assert client.node.backends.reads - reads <= 3 * COUNT * (1 + restarts)
 
     run(scenario)
 
