@@ -123,3 +123,21 @@ def test_reads_pass_waiting_writes_and_a_stopping_node_answers_those():
         await asyncio.gather(reading, return_exceptions=True)
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("is_contended", "writers", "expected"), [(True, 3, False), (True, 4, True), (False, 4, False), (False, 16, True)]
+)
+def test_a_node_stays_saturated_between_waves_of_writes(monkeypatch, is_contended, writers, expected):
+    monkeypatch.setattr(pacing, "_SATURATED_S", 3_600)
+
+    async def scenario():
+        node = BusyNode(is_contended)
+        node.complete(await node.proposed_after(writers))
+        monkeypatch.setattr(pacing, "PACE_NS", 0)
+        node.write()
+        while not await node.proposed_after(0):
+            pass
+        assert node.gateway.is_saturated is expected
+
+    asyncio.run(asyncio.wait_for(scenario(), 60))

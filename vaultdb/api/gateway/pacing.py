@@ -13,6 +13,10 @@ PACE_NS = 25 * NS_PER_MS
 """The longest time that a run waits."""
 _WRITERS_MIN = 4
 """Writes are paced only if this many were in flight together. With fewer, slow clients would hold up fast ones."""
+_BUSY_WRITERS_MIN = 16
+"""This many writes in flight keep the process busy, even if it has a core to itself."""
+_SATURATED_S = 0.5
+"""Writes come in waves, so the process still counts as saturated for this long after one."""
 _QUEUED_WRITERS_MIN = 64
 """Asynchronous writes wait for other writers only if there are this many, because their latency is otherwise low."""
 _COMMANDS_MAX = 64
@@ -34,12 +38,13 @@ class WritePacer:
         """Whether the writes are about to be flushed, so that no new wait may begin."""
         self._expected_writers = 0
         """The number of writes that were in flight when the last run was sent."""
+        self._saturated_until_s = 0.0
         self._last_queued = 0
         """The request number of the last asynchronous write that was sent."""
 
     @property
     def is_saturated(self) -> bool:
-        return self.is_contended and self._expected_writers >= _WRITERS_MIN
+        return self._loop.time() < self._saturated_until_s
 
     def update(self) -> None:
         """Begin, continue or end the wait. Call this after each new write and, during a wait, after each reply."""
@@ -61,7 +66,9 @@ class WritePacer:
         """Send the writes, unless they are waiting."""
         if self._is_due:
             self._is_due, batcher = False, self._batcher
-            self._expected_writers = batcher.writes
+            self._expected_writers = writers = batcher.writes
+            if writers >= _WRITERS_MIN and (self.is_contended or writers >= _BUSY_WRITERS_MIN):
+                self._saturated_until_s = self._loop.time() + _SATURATED_S
             if batcher.unsent_queued:
                 self._last_queued = batcher.unsent_queued[-1].requests[-1]
             batcher.flush(deadline_ns)
