@@ -47,6 +47,9 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._world.after(int(delay * NS_PER_S), self.call_soon, lambda: handle.cancelled() or callback(*arguments))
         return handle
 
+    def time(self) -> float:
+        return self._world.now_ns / NS_PER_S
+
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
