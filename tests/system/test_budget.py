@@ -20,8 +20,8 @@ from vaultdb.wire.ordering import is_supported
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PUT_BYTECODES = [38_800, 41_800, 59_700]
-"""The last count of `python -m bench bytecodes`. Its `--tree` option shows where a difference comes from."""
+PUT_BYTECODES = [38_850, 42_200, 59_500]
+"""The counts of `python -m bench bytecodes` for 0.8.0. Its `--tree` option shows where a difference comes from."""
 
 
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each version of Python has different bytecodes")

@@ -31,7 +31,8 @@ from bench.perf.bytecodes.tracer import NOW_NS, SCENARIO, Stack
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 SCENARIOS = TO_LEADER, _, WITH_LEASES = ("to the leader", "through a follower", "with read leases on all nodes")
-_PUTS = 50
+_PUTS = 250
+"""Followers apply entries in batches, and one batch more or less must hardly change the average."""
 _GAP_MS = 4
 _TREE_BYTECODES_MIN = 20
 _PUT = b"PUT /key/k%04d HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 100\r\n\r\n" + b"x" * 100
