@@ -14,7 +14,7 @@ from vaultdb.errors import Unauthorized, Undecided, Unreadable, VaultError
 class ReportedWrite(NamedTuple):
     key: str
     error: BaseException | None
-    """What the program was told. Anything but a VaultError means that the program cancelled the call."""
+    """The result or error of the call. Anything but a VaultError means that the program cancelled the call."""
     invoked_ns: int = 0
     returned_ns: int = 0
 

@@ -1,4 +1,4 @@
-"""What is handed to the program is held, and a wait without a limit outlasts an outage."""
+"""A lock is held when it is returned, and a wait without a limit outlasts an outage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the client learns from attempts whose callers stop waiting, on a simulated clock."""
+"""Tests of attempts whose callers stop waiting, on a simulated clock."""
 
 from __future__ import annotations
 

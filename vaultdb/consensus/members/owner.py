@@ -23,7 +23,7 @@ from vaultdb.raft.state import Role, SoftState
 
 
 class Members:
-    """What this node knows about the members of its cluster."""
+    """This node's state concerning the members of its cluster."""
 
     def __init__(
         self,

@@ -67,7 +67,7 @@ class LogTime:
         learned). It is None until the clock has been set.
         """
         self.offset_ns = 0
-        """What must be added to the local time to get the time of this clock, or 0 until it has been set."""
+        """The offset of this clock from the local time, or 0 until it has been set."""
         self._pending_ms: int | None = newest.stamp_ms or None
         """A timestamp from the log or from storage that the next `update` may set this clock to, or None if none is
         waiting.

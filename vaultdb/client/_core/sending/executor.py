@@ -467,7 +467,7 @@ class RequestExecutor:
 
 
 def _is_write(request: Request, write_id: WriteId | None) -> bool:
-    """Return whether the program must be told if the request may have taken effect."""
+    """Return whether a call must report that its request may have taken effect."""
     return write_id is not None or (type(request) is HistoryRequest and request.method != "GET")
 
 
